@@ -23,9 +23,9 @@ The way of one checkout::
 Queued checkouts, checkouts that share the seats of another, and removed ids are records of the same
 table, in pools of their own. So they are stored, and outlast a failover, as seats do.
 
-Nothing here writes to the seat table. ``serving.master`` applies a decision's records before it
-asks for the next one, stores them, and only then sends the reply. The store refuses the writes of a
-deposed master, so no grant of such a master reaches a client.
+Nothing here does I/O or writes to the seat table. ``serving.master`` applies a decision's records
+before it asks for the next one, stores them, and only then sends the reply. The store refuses the
+writes of a deposed master, so no grant of such a master reaches a client.
 
 A lease lasts while its client renews it (`renewals`). A renewal is not stored, unless it changes
 the ttl (`longer_ttl`). Seats come back by a return (`returns`, `lingering`), when renewals stop
@@ -36,7 +36,7 @@ The other modules work outside a checkout:
 
 - `license_check` refuses a license file that is altered or for another machine.
 - `served_lines` turns a license file into the lines behind each pool.
-- `lockout` and `rehearsal` tell whom new files would shut out.
+- `lockout` and `rehearsal` tell whom a new license or options file would deny.
 - `address_families` finds rules that name only IPv4 or only IPv6.
 - `usage_report` lists the holders.
 

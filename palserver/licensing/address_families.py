@@ -19,11 +19,11 @@ from palserver.model.license_lines import LicensedLine
 def find_one_family(
     options: OptionsFile | None, pools: Mapping[str, Sequence[LicensedLine]]
 ) -> dict[Family, list[int]]:
-    """Return the numbers of the rule lines that name only IPv4, and those that name only IPv6.
+    """Return the line numbers of an options file's rules that cover only IPv4 or only IPv6.
 
-    The rules of one feature and one keyword are judged together, INCLUDEALL with INCLUDE and
-    EXCLUDEALL with EXCLUDE. So an IPv6 address in a rule for DRAW does not hide that the rules for
-    MESH lack one.
+    A rule is listed under its address family if no rule with the same feature and keyword names the
+    other family. For example, ``EXCLUDE MESH INTERNET 10.7.0.*`` on line 4 gives ``{"IPv4": [4]}``,
+    unless an EXCLUDE for MESH or an EXCLUDEALL names an IPv6 address.
     """
     if options is None:
         return {}

@@ -1,9 +1,9 @@
 """Decide whether a checkout gets seats now, and which seats. Changes nothing.
 
-`eligibility` has said which seats the checkout could take in an empty pool. This module adds the
-present holders. A checkout shares the seats of its group (DUP_GROUP) if it can. Otherwise it must
-pass MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkouts ahead of it in the
-queue.
+`eligibility` has said which seats the checkout could take in an empty pool. This module also takes
+into account who holds seats now. A checkout shares the seats of its group (DUP_GROUP) if it can.
+Otherwise it must pass MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkouts
+ahead of it in the queue.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Allocation:
 
     @property
     def added(self) -> int:
-        """By how many seats this allocation raises the number that the checkout's group holds."""
+        """How many more seats the checkout and its group hold after this allocation."""
         return len(self.indexes) - (len(self.left) if self.owner else 0)
 
 
@@ -87,8 +87,8 @@ class Allocation:
 class Allocator:
     """Finds the seats for a checkout, given the holders and the queue at the time ``wall_s``.
 
-    ``counts`` is None unless the options file has a MAX, RESERVE or LINGER rule, for which it
-    matters who holds which seats.
+    ``counts`` says how many seats are held under each MAX, RESERVE and LINGER rule. It is None if
+    the options file has no such rule.
     """
 
     config: NodeConfig
@@ -104,15 +104,15 @@ class Allocator:
     ) -> list[Allocation] | Outcome:
         """Return the seats that a new checkout gets now, or the refusal.
 
-        The list has the allocation in the feature's pool, and for a component of a suite also the
-        allocation in the suite's pool.
+        The list has one allocation for the feature's pool. A component of a suite has a second
+        allocation, for the suite's pool.
 
-        A feature may be licensed by itself and as a component of suites. Each entry of ``eligible``
-        is one such *way* to get it. The way that takes the fewest further seats wins. For example,
-        if the user already shares a seat of the suite, the suite's way takes 1 seat. It ties with a
-        seat of the feature alone, and the earlier entry wins. Otherwise the suite's way takes 2
-        seats, and loses. A way that needs a seat of a rival of the winning order comes after all
-        other ways.
+        A feature may be licensed by itself and through suites. ``eligible`` maps each suite's name,
+        or "" for no suite, to the seats that the checkout may take in that way. The way that takes
+        the fewest free seats is chosen, and in a tie the earlier entry. For example, the feature by
+        itself takes 1 seat. A suite takes 2, one in each pool, or 1 if the user already shares a
+        seat of the suite. A way that needs a seat of a rival, rather than of the winner, is chosen
+        last.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
@@ -230,9 +230,9 @@ class Allocator:
     def _may_keep_count(self, request: Checkout, replaced: Grant, licensed: list[Span]) -> bool:
         """Whether the license would have seats for ``request`` if ``replaced`` were returned.
 
-        It has none if it has shrunk below its use, or if all seats with BORROW are lent. That
-        ``replaced`` holds seat numbers proves nothing, since a new license may have given these
-        numbers to another line.
+        ``replaced`` is the checkout whose seats the request wants to take over. The answer can be
+        no after a new license. For example, if 5 seats are held and the new license has only 3,
+        returning one seat leaves none free.
         """
         owner = self.groups.owner(replaced.group)
         grant = grant_of(owner) if owner else replaced
@@ -247,11 +247,11 @@ class Allocator:
     def _convert_shared(
         self, request: Checkout, spans: list[Span], replaced: Grant
     ) -> Allocation | None:
-        """Plan how a request takes over seats that ``replaced`` shares with other checkouts.
+        """Plan how a request takes over the seats of ``replaced``, which other checkouts share.
 
-        The other checkouts go on using the seats. They must be leases of the same user and host,
-        because a borrowed seat is on one computer only. Returns None if the request cannot take
-        over.
+        ``replaced`` is the checkout that the request replaces. The other checkouts go on using the
+        seats. They must be leases of the same user and host, because a borrowed seat is on one
+        computer only. Returns None if the request cannot take the seats over.
         """
         owner = self.groups.owner(replaced.group)
         others = self.groups.others(replaced)
@@ -313,7 +313,11 @@ class Allocator:
     def _plan_way(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[Allocation] | Outcome:
-        """Plan the seats of the feature, and of ``suite`` if one is named: both, or a refusal."""
+        """Return a checkout's allocation in its feature's pool, and in the pool of ``suite``.
+
+        ``suite`` is empty if the checkout needs no seat of a suite. If either pool refuses the
+        checkout, only that refusal is returned.
+        """
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
             return parts
@@ -364,8 +368,10 @@ class Allocator:
     def _has_enough(self, request: Checkout, owner: SeatRecord, spans: list[Span]) -> bool:
         """Whether a checkout can share the seats of ``owner`` without any further seat.
 
-        The group must already be counted for as many seats of the checkout's version. A group that
-        runs 1.0 on a seat for 2.0 is counted for 1.0, so a checkout of 2.0 needs `_join`.
+        A held seat counts for the highest version that the owner's group runs on it, whatever its
+        license line allows. For example, if the group runs only 1.0 on a seat for 2.0, the answer
+        for a checkout of 2.0 is False. `_join` then decides whether the group may use that seat for
+        2.0.
         """
         grant = grant_of(owner)
         others = [span.line for span in self._licensed(request.feature) if span not in spans]
@@ -427,8 +433,9 @@ class Allocator:
     ) -> list[Span]:
         """Return the ``spans`` to which a group can move from its ``former`` license lines.
 
-        The programs of the ``members`` keep running. So the new line must have the VENDOR_STRING
-        that they were told, and for a suite it must cover the components that they use.
+        ``members`` are the records of the group's checkouts, whose programs keep running during the
+        move. So a span must have the VENDOR_STRING that these programs got with their grants. A
+        span of a suite must also cover the versions of the components that they use.
         """
         of_suite = [e for e in map(grant_of, members) if e.id.startswith(SUITE_PREFIX)]
         return [
@@ -528,7 +535,10 @@ class Allocator:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
     def _refuse_as_taken(self, request: Checkout, choice: SeatChoice) -> Outcome:
-        """Return the refusal for a full pool. Its numbers count only seats that fit the request."""
+        """Return the refusal that says how many seats of a full pool are in use.
+
+        Only seats that fit the request are counted, for example the seats for version 2.0.
+        """
         feature = request.feature
         fitting = ""
         total = count_seats(choice.licensed)
@@ -583,7 +593,7 @@ class Allocator:
                     yield other if feature == pool else replace(other, feature=pool, version="0")
 
     def _queued_at(self, checkout_id: str) -> float:
-        """Return a number that sorts the queue; infinite for a checkout that is not queued."""
+        """Return a checkout's sort key in the queue, lowest first; infinite if it is not queued."""
         place = self.table.holding(QUEUED_PREFIX + checkout_id)
         return place.seq if place else inf
 
@@ -657,5 +667,9 @@ class Allocator:
         return None
 
     def _refuse_for_now(self, name: str, detail: str, **members: object) -> Outcome:
-        """Return a refusal with ``retry_after_s``, which lets the checkout wait in the queue."""
+        """Return a refusal with ``retry_after_s``, which lets the checkout wait in the queue.
+
+        ``name`` is the type of the refusal, such as ``seats-taken``, and ``detail`` is its message.
+        ``members`` are further fields for the body of the reply.
+        """
         return problem(name, detail, **members, retry_after_s=timing.poll_s(self.config.ttl_s))

@@ -26,7 +26,7 @@ LONGEST_LOAN_S = 3650 * 24 * HOUR_S
 def borrow_refusal(
     request: Checkout, config: NodeConfig, rules: OptionRules | None
 ) -> Outcome | None:
-    """Say why this client may not borrow seats of a pool at all; None if it may."""
+    """Return a refusal if the client may not borrow the requested feature; otherwise None."""
     feature = request.feature
     lines = config.lines.get(request.feature, ())
     if config.why_no_loans:
@@ -46,8 +46,9 @@ def borrowed_until(
 ) -> float:
     """Return when a loan that begins at ``wall_s`` ends, in seconds since 1970.
 
-    The loan lasts for the requested time, but no longer than MAX_BORROW_HOURS of the options file,
-    and than BORROW and the end date of each license line in ``lines``.
+    The loan lasts for the requested time, unless a limit ends it earlier. The limits are
+    MAX_BORROW_HOURS of the options file, and the BORROW hours and end date of each license line in
+    ``lines``.
     """
     lines = [line for line in lines if line.borrow_s and line.is_valid_at(wall_s)]
     longest_s = min((line.borrow_s for line in lines), default=DEFAULT_BORROW_S)
@@ -78,9 +79,10 @@ def loan_shared_by(
 ) -> list[str] | None:
     """Return the fields, such as user and host, in which programs must agree to share a loan.
 
-    The fields come from DUP_GROUP. None means that programs never share the loan. A loan of several
-    seats may have them from several license lines, and a component also takes seats of its suite.
-    All of these lines must allow sharing.
+    The fields come from DUP_GROUP of the loan's license ``line``. For a loan of several seats, all
+    lines of the pool count, since the seats may come from any of them. For a component of a suite,
+    the suite's lines count too. If one of these lines has no DUP_GROUP, the result is None, and
+    programs do not share the loan.
     """
     if line is None:
         return None

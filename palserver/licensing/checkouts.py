@@ -28,7 +28,7 @@ NOW_A_LEASE = "NOW A LEASE"
 
 
 class Checkouts:
-    """Decides the checkouts that reach the master in one term. All its data is in ``state``."""
+    """Grants, queues or denies the checkouts that reach the master during one term."""
 
     def __init__(self, state: TermState) -> None:
         self._state = state
@@ -107,10 +107,10 @@ class Checkouts:
         return (DeadId(id=request.replaces, version=self._state.write_log.next_version),)
 
     def _plan(self, request: Checkout, now: float) -> tuple[list[Allocation], str] | Decision:
-        """Return the seats for a new checkout, or the decision that denies or queues it.
+        """Return the allocations for a new checkout, or the decision that denies or queues it.
 
-        The seats come with the id of the checkout from which they are taken over. That id is empty
-        for an ordinary checkout.
+        The allocations are returned in a pair with a checkout id. That is the id of the lease or
+        loan whose seats the new checkout takes over, or "" if it takes over none.
         """
         state = self._state
         wall_s = state.config.wall_epoch_s + now
@@ -156,8 +156,9 @@ class Checkouts:
     def _repeat(self, request: Checkout, held: SeatRecord, waited_s: float, now: float) -> Decision:
         """Answer a repeated checkout with the seats that its id already holds, and renew them (G3).
 
-        The client counts its ttl from this request. Without the renewal, the seats would be freed
-        while the client still uses them. The reply is not sent before the first grant is stored.
+        A client repeats a checkout if it has missed the answer. It counts the lease's ttl from the
+        repeated request, so the server must do the same, or it would free seats that are in use.
+        The reply is not sent before the first grant is stored.
         """
         state = self._state
         grant = grant_of(held)
@@ -182,9 +183,10 @@ class Checkouts:
         return state.decision(Outcome(status=200, body=body), records, usage, state.op_of(held))
 
     def _enqueue(self, request: Checkout, shortage: Outcome, now: float) -> Decision:
-        """Add the request to the queue, or keep its place.
+        """Put a checkout into its feature's queue, or renew its place if it is already there.
 
-        The place is stored before the reply leaves, so the next master knows it.
+        A new place is stored before the reply is sent, so the next master knows it. If the queue is
+        full, the checkout is denied with ``shortage``, the refusal that says why it got no seats.
         """
         state = self._state
         place = state.table.holding(QUEUED_PREFIX + request.id)
@@ -227,7 +229,7 @@ def refuse_expired(feature: str) -> Outcome:
 def _is_same(
     request: Checkout, feature: str, version: str, count: int, holder: Mapping[str, object]
 ) -> bool:
-    """Whether a repeated request has the same feature, version, count and holder as before."""
+    """Whether ``request`` has this feature, version, count and holder."""
     known = feature, version, count, holder
     return (request.feature, request.version, request.count, request.holder) == known
 

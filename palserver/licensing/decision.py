@@ -1,4 +1,4 @@
-"""What the licensing rules return for a request: the reply, and the records to store first."""
+"""`Decision`: the master's reply to a request, and the records that it must store first."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ class Decision:
 
     Attributes:
         reply: What to answer.
-        needs_op: The operation that must be stored before the reply may leave; 0 for none. If the
-            reply left earlier and the master failed, the next master would grant the same seats to
-            somebody else.
-        records: The records to write first, as a new operation.
-        usage: What to log when the reply leaves.
+        needs_op: The number of the write to the seat table that must be stored before the reply is
+            sent; 0 for none. If a grant were sent earlier and the master failed, the next master
+            would grant the same seats to somebody else.
+        records: The new records of the seat table, which are stored in one write.
+        usage: The events to log when the reply is sent.
     """
 
     reply: Outcome

@@ -45,9 +45,9 @@ def eligible_seats(
         wall_s: Wall clock, in seconds since 1970.
 
     Returns:
-        The seats in the order of use, by the name of the suite of which they also need a seat. The
-        name is empty for seats that need no suite. A checkout takes all its seats from one entry.
-        If the checkout could not be served even in an empty pool, the result is the refusal.
+        Lists of spans, each in the order in which its seats are taken. A list's key is the suite
+        that licenses these seats, or "" for seats that need no suite. A checkout takes all its
+        seats from one list. If even an empty pool could not serve it, the result is the refusal.
     """
     feature = request.feature
     lines = config.lines.get(request.feature)
@@ -94,13 +94,14 @@ def _refuse_lines(request: Checkout, config: NodeConfig, wall_s: float) -> Outco
 
 
 def _is_usable(line: LicensedLine, request: Checkout) -> bool:
-    """Whether a line covers the version, and can lend seats if the request is for a loan."""
+    """Whether a license line covers the requested version and, for a loan, has BORROW."""
     return license_lines.covers(line, request.version) and (line.borrow_s > 0 or not request.for_s)
 
 
 def describe_fitting(request: Checkout) -> str:
     """Return words such as `` for version 2.0``, to follow a number of seats in a refusal.
 
-    They are needed when that number counts only the part of the pool that fits the request.
+    For example, if only 2 of a pool's 7 seats cover the requested version, a refusal says "the pool
+    has 2 for version 2.0".
     """
     return f" for version {request.version}" + (" that may be borrowed" if request.for_s else "")

@@ -15,8 +15,8 @@ class EndTimes:
     """The time at which each lease expires, in seconds on the master's clock, by checkout id.
 
     A dictionary has the true times, and a heap finds the earliest. Nearly all leases are renewed
-    long before they expire, so a renewal changes only the dictionary. The heap keeps the old time
-    until that entry comes to the top, and is corrected then.
+    long before they expire, so a renewal changes only the dictionary. The lease's outdated entry in
+    the heap is corrected when it comes to the top.
 
     Attributes:
         next_check_at: When to call `take_ended` again: no lease ends earlier.
@@ -53,8 +53,9 @@ class EndTimes:
     def take_ended(self, now: float) -> Iterator[str]:
         """Yield and forget the ids of the leases that have expired by ``now``, the earliest first.
 
-        One call looks at `STEPS_LIMIT` entries at most, and the caller may stop early. In both
-        cases `next_check_at` stays due, and the next call yields the rest.
+        This looks at no more than `STEPS_LIMIT` leases at a time, and the caller may stop iterating
+        early. If expired leases remain, `next_check_at` stays in the past, so that the caller comes
+        back for them.
         """
         for _ in range(STEPS_LIMIT):
             if not self._heap:

@@ -80,7 +80,7 @@ class FreeSeats:
             self._count({grant.use: 1}, self._lines_of(grant.client), -1)
 
     def promise(self, request: Checkout, seats: int) -> None:
-        """Count ``seats`` as held from now on, because a checkout ahead in the queue gets them."""
+        """Count a number of ``seats`` as held by ``request``, a checkout ahead in the queue."""
         use = request.version, bool(request.for_s)
         self._count({use: seats}, self._lines_of(request.client), 1)
 
@@ -101,8 +101,8 @@ class FreeSeats:
     def offer(self, request: Checkout) -> Offer:
         """Count the free seats that fit a checkout, and how many of them RESERVE leaves to it.
 
-        An unused reservation keeps a seat of the highest version, because the version that its user
-        will ask for is not known.
+        Each unused reservation is assumed to need a seat of the pool's highest version. The server
+        cannot know which version the user of the reservation will ask for.
         """
         of_version = self._free_for(request.version)
         counts = self._counts
@@ -130,12 +130,12 @@ class FreeSeats:
     def _free_for(self, version: str) -> int | None:
         """Count the seats that are left for a version; None if all license lines cover it.
 
-        Holders of older versions are not counted, since they can make way. For example, a pool has
-        5 seats for 1.0 and 2 for 2.0. One user runs 2.0, and another runs 1.0 on the second seat
-        for 2.0. The result for 2.0 is 1.
+        A holder who runs an older version is not counted, since it can make way. For example, a
+        pool has 5 seats for 1.0 and 2 for 2.0. One user runs 2.0, and another runs 1.0 on the
+        second seat for 2.0. The result for 2.0 is 1.
 
-        With several lines that are too old, the seats above each of them are counted against the
-        holders above it, and the smallest result is returned.
+        The count is made once for each licensed version below ``version``: the seats for higher
+        versions, minus the holders who run higher versions. The smallest count is returned.
         """
         # A pool that has only a size is for every version. Its stand-in line has no seats.
         if not any(span.line.seats for span in self._licensed):
@@ -168,12 +168,12 @@ class FreeSeats:
         return min([self._free, *(seats + excess for seats in found)])
 
     def _spare(self, leases: _Version | None, loans: _Version) -> int:
-        """Return the seats of the higher license lines, minus the holders who need those lines.
+        """Return the number of seats above two versions, minus the seats that are held above them.
 
-        The holders are the leases of a version above ``leases``, and the loans of a version above
-        ``loans``. The lines are those above ``leases`` without BORROW, and those above ``loans``
-        with BORROW. If ``leases`` is None, only loans and lines with BORROW count. The result is
-        negative if there are more holders than seats.
+        ``leases`` and ``loans`` are these versions. ``leases`` applies to license lines without
+        BORROW and to held leases; if it is None, neither is counted. ``loans`` applies to lines
+        with BORROW and to held loans. For example, with both at 1.0, a pool that has 2 seats for
+        2.0 and 3 users of 2.0 gives -1.
         """
 
         def is_above(version: str, *, is_loan: bool) -> bool:
@@ -187,10 +187,10 @@ class FreeSeats:
         return count_seats(spans, self._licensed) - held
 
     def _count(self, uses: Mapping[Use, int], lines: ReserveLines, sign: int) -> None:
-        """Count seats as held if ``sign`` is 1, or as free if it is -1.
+        """Count the seats in ``uses`` as held if ``sign`` is 1, or as free if it is -1.
 
-        ``uses`` has their number by version, and by whether they are borrowed. ``lines`` are the
-        RESERVE lines that apply to their holder.
+        ``uses`` maps a version and a flag for "borrowed" to a number of seats. ``lines`` are the
+        RESERVE lines that apply to the holder of these seats.
         """
         for use, seats in uses.items():
             self._free -= sign * seats

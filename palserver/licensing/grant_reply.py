@@ -25,8 +25,8 @@ def grant_body(
 ) -> dict[str, object]:
     """Return the body of the reply that grants a checkout.
 
-    Besides the lease it has the longest loan that this client could get, and the time after which
-    an idle program must return its seat.
+    The body describes the lease. It also says for how long this client could borrow the feature,
+    and after how many idle seconds the program must return its seat.
     """
     body = _lease_body(seat, line, waited_s)
     wall_s = state.config.wall_epoch_s + now

@@ -1,7 +1,8 @@
 """Refuse a license file that is for another machine, or was altered (T12).
 
-Signatures are verified here a second time, independently of the code that signs, so that the two
-cannot share a mistake.
+This module has its own code to verify signatures. If it used the code of
+``palclient.licenses.file.signing``, a mistake there could affect signing and verifying alike, and
+go unnoticed.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ WRONG_HOST = -9
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Objection:
-    """Why a server does not start with a license file.
+    """The reason why a server refuses to start with a license file.
 
     Attributes:
         code: FLEXnet's error number.
-        line: Line in the file, from 1.
-        reason: A sentence.
+        line: The number of the faulty line in the file, from 1.
+        reason: A sentence that says what is wrong.
     """
 
     code: int
@@ -47,9 +48,9 @@ def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Object
 
     The reasons are an error on a SERVER line, no SERVER line for this machine, and a line that was
     changed after it was signed. Errors on other lines are tolerated: such a line licenses nothing.
-    Signatures are verified if they have the form that ``palclient license new`` writes, and the
-    extra ``signing`` is installed. If one line has such a signature, each FEATURE and PACKAGE line
-    needs one.
+    Signatures are verified if they have the form that ``palclient license new`` writes, and
+    ``palclient[signing]`` is installed. If one line has such a signature, each FEATURE and PACKAGE
+    line needs one.
     """
     if license_file.server_errors:
         return _server_error(license_file)

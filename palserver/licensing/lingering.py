@@ -1,7 +1,7 @@
 """LINGER: returned seats stay taken for a while, and only the same user and host can get them.
 
-The seats stay in the table under the checkout id with a prefix. No client renews that id, so the
-seats expire like a lease, with the LINGER time as their ttl.
+A lingering seat stays in the seat table, with `LINGER_PREFIX` before the id of its checkout. Its
+ttl is the LINGER time. No client renews that id, so the seat expires like any lease.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class LingeringSeats:
         return self._seats.get((feature, holder.get("user"), holder.get("host")), ())
 
     def flip(self, feature: str, holder: Mapping[str, object], index: int) -> None:
-        """Note that a seat begins to linger, or that it stops if it was lingering."""
+        """Add seat number ``index`` to a holder's lingering seats, or remove it if it is there."""
         owner = feature, holder.get("user"), holder.get("host")
         seats = self._seats.setdefault(owner, set())
         seats ^= {index}

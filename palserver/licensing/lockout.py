@@ -1,8 +1,8 @@
-"""Find the features of which an options file gives a seat to nobody, to warn of such a file.
+"""Find the features that an options file denies to every client, to warn of such a file.
 
-The rules are tried on made-up clients: two whose names no rule has, and a client for each name in
-the rules that admit somebody. If these cannot stand for all clients, for example because a name has
-a wildcard, no warning is given.
+The rules are tried on made-up clients. Two of them have names that occur in no rule. The others
+have the names from the INCLUDE, MAX and RESERVE rules. If a client with yet another name might get
+a seat, for example under ``INCLUDE DRAW HOST lab*``, no warning is given.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:
 
 
 def _explain_no_seat(rules: OptionRules, feature: str, seats: int, client: Holder) -> str:
-    """Return why a client gets no seat even if all are free; empty if it gets one."""
+    """Return why the options file denies a client even if all seats are free; else ""."""
     if refused := rules.refusal(feature, client):
         return str(refused.body["detail"])
     kind = rules.kind(feature, client)

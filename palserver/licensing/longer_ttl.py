@@ -1,9 +1,9 @@
 """Give held leases a longer ttl, so that a large site has time to reconnect after a failover.
 
-``serving.growing_ttl`` decides when. A new master keeps a seat for the ttl in the seat's record. If
-the client had been told a longer ttl, its seat would be freed and granted again while still in use.
-So the record is stored before the client is told. For the same reason no ttl is shortened: the
-client might never get that answer.
+``serving.growing_ttl`` decides when. The longer ttl is stored in the seat's record before the
+client is told of it. Otherwise a new master would free the seat after the old ttl, while the client
+still uses it. A ttl is never shortened: a client that missed that answer would likewise go on using
+a seat that has been freed.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ def lengthened(
 ) -> dict[str, tuple[SeatRecord, ...]]:
     """Return new records, by checkout id, for the leases whose ttl can grow to ``grown_s``.
 
-    A lease never gets a longer ttl than its client asked for. A ttl below the server's ``usual_s``
-    is not changed, because the client must have asked for it: a server of release 0.3.0 did not
-    store such a wish.
+    A lease never gets a longer ttl than its client asked for. A server of release 0.3.0 did not
+    store what the client asked for. So a lease whose ttl is below the server's default,
+    ``usual_s``, is assumed to have asked for that ttl, and keeps it.
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0

@@ -68,11 +68,12 @@ def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) 
 
 
 def _versions_for_rules(pool: Sequence[LicensedLine]) -> set[str]:
-    """Return the versions for which a rule such as ``DRAW:VERSION=2.0`` applies to this pool.
+    """Return the versions that a rule such as ``MAX 2 DRAW:VERSION=2.0 ...`` can name in a pool.
 
-    Such a rule applies to all seats of the pool. So among rival orders only the winner's version
-    counts. Otherwise a rule that is meant for the few seats of an upgrade would lock out the users
-    of the old version.
+    A rule that names one of these versions applies to all seats of the pool. Among rival orders,
+    only the winner's version is returned. For example, if the winner has 10 seats of 1.0 and a
+    rival has 2 seats of 2.0, a rule for 2.0 is ignored, so that it cannot lock out the users of
+    1.0.
     """
     return {line.version for line in pool if not line.rival} or {line.version for line in pool}
 
@@ -151,7 +152,7 @@ class OptionRules:
         return self._barred(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:
-        """How long seats may be borrowed (the last MAX_BORROW_HOURS), in seconds."""
+        """Return the feature's last MAX_BORROW_HOURS in seconds; infinite if it has none."""
         rules = self._rules_for(feature, "MAX_BORROW_HOURS")
         return (rules[-1].count or 0) * HOUR_S if rules else inf
 
@@ -183,7 +184,7 @@ class OptionRules:
         return bool(self._rules_for(feature, "MAX", "RESERVE"))
 
     def needs_counts_of(self, feature: str) -> bool:
-        """Whether the feature has a MAX, RESERVE or LINGER rule, which need `SeatCounts`."""
+        """Whether the feature has a MAX, RESERVE or LINGER rule."""
         return bool(self._rules_for(feature, *COUNTING))
 
     def kind(self, feature: str, holder: Holder) -> HolderKind:
@@ -196,9 +197,10 @@ class OptionRules:
         return self._kind(feature, *map(holder.get, _MEMBERS))
 
     def _find_targets(self, *values: object) -> Collection[Target]:
-        """Return each type and name in the options file that matches a client, also its groups.
+        """Return the pairs of type and name in the options file that match a client.
 
-        ``values`` are the client's user, host, display and address.
+        Examples are ``("USER", "ann")`` and ``("GROUP", "staff")``. ``values`` are the client's
+        user, host, display and address.
         """
         return tuple(self._matcher.find(_describe(dict(zip(_MEMBERS, values, strict=True)))))
 
@@ -239,8 +241,9 @@ class OptionRules:
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:
         """Return the feature names whose rules with this keyword apply to ``feature``.
 
-        These are the feature itself, its packages, and for RESERVE its suites. None stands for
-        rules that name no feature, such as EXCLUDEALL.
+        These are the feature itself and the packages that contain it. A suite that contains it is
+        included only for RESERVE. The set also has None, which stands for rules that name no
+        feature, such as EXCLUDEALL.
         """
         suites = self._suites.get(feature, ()) if keyword == "RESERVE" else ()
         return {feature, None, *self._packages.get(feature, ()), *suites}
@@ -269,7 +272,7 @@ class OptionRules:
 
 
 def _describe(holder: Holder) -> dict[str, str]:
-    """Return a holder's user, host, display and address, as the rules are compared with them."""
+    """Return a holder's user, host, display and address, in the form that rules are matched to."""
     user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
     address = plain_address(address) or DEFAULT_ADDRESS
     # The client chooses its host name, so one that looks like an address proves nothing.

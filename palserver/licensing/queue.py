@@ -31,7 +31,11 @@ QUEUE_POOL_PREFIX = "line of "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueEntry:
-    """A queued checkout. ``index`` numbers its record in the table and does not give the order."""
+    """A checkout that waits in a queue.
+
+    ``index`` is the number of the record that stores its place in the seat table. It is not the
+    checkout's position in the queue.
+    """
 
     request: Checkout
     index: int
@@ -40,8 +44,8 @@ class QueueEntry:
 class WaitQueue:
     """The queues of all features, in the master's memory.
 
-    They are built from ``held``, the held records of the seat table, among which are the stored
-    places in the queues.
+    Each place in a queue is also a record of the seat table. A new master passes all held records
+    as ``held``, and the queues are rebuilt from the places among them.
 
     Attributes:
         by_feature: The entries of each queue by checkout id, in order. No queue is empty.
@@ -63,7 +67,7 @@ class WaitQueue:
         return None
 
     def join(self, request: Checkout) -> QueueEntry | None:
-        """Add a request at the end; None when the queue is full."""
+        """Add a checkout to the end of its feature's queue; return None if the queue is full."""
         queue = self.by_feature.setdefault(request.feature, {})
         if len(queue) >= QUEUE_LIMIT:
             return None
@@ -87,7 +91,7 @@ class WaitQueue:
         return request
 
     def first(self, feature: str, limit: int) -> list[Checkout]:
-        """The first requests of a queue, in order."""
+        """Return the first ``limit`` checkouts in a feature's queue, in order."""
         entries = self.by_feature.get(feature, {}).values()
         return [entry.request for entry in islice(entries, limit)]
 

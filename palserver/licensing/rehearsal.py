@@ -1,7 +1,7 @@
-"""Find the present holders whom new license and options files would deny, for a preview.
+"""Preview which of the present holders a new license or options file would deny.
 
-Each holder asks for its seats again, at a `LicenseService` with an empty table of its own. So the
-preview applies the same rules as a checkout, also those that are added later.
+The checkout of each holder is replayed against a separate `LicenseService`, which has the new files
+and an empty seat table. So the preview needs no copy of the licensing rules.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from palserver.model.seats import SeatRecord, Table, Version, grant_of
 
 
 class Denial(NamedTuple):
-    """A holder's request that would be denied, with the name and the text of its problem."""
+    """A checkout that a new license or options file would deny.
+
+    ``reason`` is the type of the refusal, such as ``excluded``, and ``detail`` is its message.
+    """
 
     request: Checkout
     reason: str
@@ -28,7 +31,7 @@ class Denial(NamedTuple):
 
 
 class _NoLog:
-    """A `WriteLog` for a preview, whose decisions are not stored."""
+    """A stand-in `WriteLog` for trying out new license files, where no decision is stored."""
 
     term = 1
     next_version = Version(1, 1)
@@ -40,8 +43,9 @@ class _NoLog:
 def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> dict[str, Denial]:
     """Return the present holders whom ``config`` would deny if they asked again, by checkout id.
 
-    ``held`` has the first seat of each checkout. The holders ask in the order in which they got
-    their seats, so a lower limit denies the latest holders.
+    ``held`` has the record of the first seat of each checkout. The checkouts are replayed in the
+    order in which they were granted. If ``config`` has 3 seats for 5 holders, the last 2 are
+    denied.
     """
     table = Table(config.features, now=0.0)
     log = _NoLog()

@@ -65,11 +65,11 @@ def tombstones(
 def outlived(
     table: Table, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
 ) -> Iterator[str]:
-    """Yield the ``ids`` of leases that must end, as their license ended over ``grace_s`` ago.
+    """Yield the ``ids`` of leases whose license line ended more than ``grace_s`` seconds ago.
 
-    Such a lease may stay if the remaining license lines cover its version and all seats in use. For
-    example, a line of 5 seats has ended, a line of 3 remains, and 4 seats are in use. One lease of
-    the ended line is yielded, and the other three leases stay. Loans are never yielded.
+    Such a lease is not yielded if the remaining license lines cover its version and all seats in
+    use. For example, a line of 5 seats has ended, a line of 3 remains, and 4 seats are in use. One
+    lease of the ended line is yielded, and the other three leases stay. Loans are never yielded.
     """
     since_s = wall_s - grace_s
     freed: dict[str, int] = {}

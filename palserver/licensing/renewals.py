@@ -1,8 +1,8 @@
 """Decide on a request that renews leases.
 
-A renewal usually changes only the end of the lease in the master's memory, and stores nothing. The
-store refuses the writes of a deposed master, but without a write it cannot stop that master's
-renewals. So the caller must check that this server is still master.
+The caller must check that this server is still master. For a checkout, etcd does that by refusing
+the write of a deposed master. But a renewal usually writes nothing: it only changes the end of the
+lease in the master's memory.
 """
 
 from __future__ import annotations

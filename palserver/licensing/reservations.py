@@ -1,4 +1,4 @@
-"""RESERVE: count how many free seats of a pool are kept for each line of the options file."""
+"""Count how many seats each RESERVE line of the options file still keeps free in a pool."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ReserveLines = tuple[int, ...]
 class Reservations:
     """Counts how many seats of each RESERVE line of one pool are still unused.
 
-    ``sizes`` has the reserved seats by the number of the line in the options file. A held seat uses
+    ``sizes`` has the reserved seats by line number in the options file. A held seat uses
     up the first reservation that applies to its holder and has room. Holders to whom fewer lines
     apply are placed first, so the result does not depend on who came first.
 
@@ -28,7 +28,7 @@ class Reservations:
     {1: 0, 2: 0}
 
     Most holders match one line, and are counted as they come. Holders who match several lines are
-    placed anew at each call.
+    assigned to lines anew whenever the unused seats are counted.
 
     Attributes:
         total: The reserved seats, used or not.
@@ -42,7 +42,10 @@ class Reservations:
         self._at_most = Counter[int]()
 
     def add(self, lines: ReserveLines, seats: int) -> None:
-        """Count the seats of a holder to whom these RESERVE lines apply; negative for a return."""
+        """Count ``seats`` more seats as held by a holder whom the RESERVE ``lines`` match.
+
+        ``seats`` is negative when the holder returns seats.
+        """
         for line in lines:
             self._at_most[line] += seats
         if len(lines) == 1:
@@ -96,20 +99,25 @@ class Reservations:
         return own, before - own
 
     def _left(self, line: int, more: int = 0) -> int:
-        """Count the unused seats of a RESERVE line, if ``more`` further seats of it were held.
+        """Return the size of a RESERVE line, minus the seats of holders who match only that line.
 
-        Holders who also match other lines are not subtracted here, but in `_deal`.
+        ``more`` further seats are subtracted too. The result is at least 0.
         """
         return max(0, self._sizes[line] - self._of_one[line] - more)
 
     def _sum(self, left: Mapping[int, int]) -> int:
-        """Count the unused seats of all RESERVE lines. ``left`` is a result of `_deal`."""
+        """Count the unused seats of all RESERVE lines together.
+
+        ``left`` comes from `_deal`. It has the unused seats of some lines, by line number, after
+        the holders who match several lines have been assigned.
+        """
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 
     def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:
-        """Place the holders who match several RESERVE lines, and the ``pending`` seats, on lines.
+        """Assign each holder who matches several RESERVE lines to the first lines that have room.
 
-        Returns the unused seats of each line that applies to one of them.
+        ``pending`` has further seats to assign, by the RESERVE lines that match their holders. The
+        result maps the number of each line involved to the seats that it has left.
         """
         claims = self._of_several.copy()
         claims.update(pending)

@@ -13,10 +13,10 @@ from palserver.model.seats import DeadId
 
 
 def decide_return(state: TermState, request: Return, now: float) -> Decision:
-    """Free the seats, and record each id as returned.
+    """Free the seats of the checkouts that a client returns, and record each id as returned.
 
-    An unknown id is recorded too: its checkout may still be on its way, and would take seats
-    that nobody returns.
+    An unknown id is recorded too, because a return can overtake its checkout on the network.
+    Without the record, the late checkout would get seats that no program uses.
     """
     version = state.write_log.next_version
     results: dict[str, bool] = {}
@@ -49,10 +49,10 @@ def decide_return(state: TermState, request: Return, now: float) -> Decision:
 
 
 def _returnable(state: TermState, ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the first of these ids, as many as can be freed without too many unstored records.
+    """Return as many of the checkout ``ids``, from the first on, as can be returned now.
 
-    The client must send the other ids again. Checkouts of one seat never reach the limit,
-    `BACKLOG_LIMIT`.
+    Each freed seat is a record to store. Once `BACKLOG_LIMIT` records wait to be stored, the result
+    ends before the next checkout of several seats. The client must send the remaining ids again.
     """
     backlog = 0
     for index, checkout_id in enumerate(ids):

@@ -53,12 +53,11 @@ def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list
     The aim is to leave free the seats that the most other checkouts could use. The first difference
     between two lines decides:
 
-    1. Overdraft is last. So is a rival of the winning order, if another line has overdraft with
-       DUP_GROUP and the rival does not share seats in the same way. A user's second window can
-       share the overdraft seat, but on the rival it would need a second seat, and might be denied.
+    1. Overdraft is last. A rival is put last with it if the overdraft has a DUP_GROUP that the
+       rival lacks, since a user's programs can share an overdraft seat but not the rival's seat.
     2. The lower ``sort=`` is first.
-    3. The winner of rival orders is before its rivals. But for a loan, the line that can lend its
-       seat for more of the requested time is before both.
+    3. The winner of rival orders is before its rivals. A loan first compares these orders by how
+       much of the requested time each can lend.
     4. Among the lines that step 1 has put last, a rival's regular seats are before its overdraft.
     5. The lower version is first.
     6. A lease takes the line with the shorter BORROW, to leave the others for loans. A loan takes
@@ -113,10 +112,11 @@ def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
 def serves(
     line: LicensedLine, grant: Grant, table: Table, lines: Mapping[str, Sequence[LicensedLine]]
 ) -> bool:
-    """Whether a checkout could run on a seat of this license line, judged by its version.
+    """Whether a license ``line`` covers the version that the checkout ``grant`` uses.
 
-    The seat of a suite is recorded without a version. For such a seat, the same line of the license
-    file must cover the version of the component that the checkout uses.
+    If ``grant`` holds the seat of a suite, it has no version of its own. The version of the
+    checkout's component is then compared with what ``line`` licenses for that component. ``lines``
+    has the license lines of all pools.
     """
     if not grant.id.startswith(SUITE_PREFIX):
         return covers(line, grant.version)
@@ -132,12 +132,12 @@ class _Plan:
     """What the search for the seats of one checkout has decided so far.
 
     Attributes:
-        spare: For each set of rival orders, how many more seats may be held. The number is negative
-            if a new license has renumbered the seats, so that too many holders now have numbers of
-            these orders.
-        left: The seats that must not be moved: their holders already move, or they are in
-            `SeatChoice.own`.
-        filled: The free seats that the plan has given to the checkout, or to holders who move.
+        spare: For each set of rival orders, how many more seats may be held. It is negative if too
+            many are held, which can happen after a new license has renumbered the seats.
+        left: The numbers of the seats whose holders must not be moved. These holders move already,
+            or the seats count as free for this checkout (`SeatChoice.own`).
+        filled: The numbers of the free seats that have been given to the checkout, or to holders
+            who make way.
     """
 
     spare: dict[str, int]
@@ -214,7 +214,8 @@ class SeatChoice:
     def _count_spare(self) -> dict[str, int]:
         """Count, for each set of rival orders, how many more of its seats may be held now.
 
-        Orders of 10 and of 2 seats give 10 at a time. If 9 are held, 1 is spare.
+        For example, rival orders of 10 and of 2 seats allow 10 seats at a time. If 9 are held, the
+        count is 1.
         """
         spare: dict[str, int] = {}
         for span in self.licensed:
@@ -225,9 +226,10 @@ class SeatChoice:
         return spare
 
     def _within(self, spare: dict[str, int], free: Iterable[int]) -> Iterator[int]:
-        """Yield the ``free`` seats, but of rival orders only as many as ``spare`` allows.
+        """Yield the seat numbers in ``free``, skipping those that rival orders cannot give.
 
-        Each such seat is subtracted from ``spare``.
+        ``spare`` says for each set of rival orders how many more seats may be held. It is lowered
+        by one for each seat of that set that is yielded.
         """
         for index in free:
             rivalry = next(span.line.rivalry for span in self.fitting if index in span.seats)
@@ -240,8 +242,9 @@ class SeatChoice:
     def _make_way(self, plan: _Plan) -> Iterator[tuple[int, list[Move]]]:
         """Yield seats that the checkout can get if other holders move, each with those moves.
 
-        First come held seats whose holders can go to another license line. Then come free numbers
-        of rival orders, which may be used once a holder has left these orders.
+        Held seats whose holders can move to another license line are yielded first. Free seats of
+        rival orders at their limit follow. Such a seat can be taken only after a holder has moved
+        to a line outside these orders.
         """
         for chained in self._vacate(self.fitting, set(self.fitting), plan):
             yield chained[0][0].index, chained
@@ -258,15 +261,15 @@ class SeatChoice:
         return (index for index in free if index not in plan.filled)
 
     def _admit(self, span: Span, seen: set[Span], plan: _Plan) -> list[Move] | None:
-        """Return the moves that allow one more free seat of ``span`` to be taken; None if none do.
+        """Return the moves of holders that are needed before a free seat of ``span`` is taken.
 
-        The list is empty unless the line belongs to rival orders that already carry as many seats
-        as they may. Then one of their holders must move to a line outside these orders.
+        The list is empty unless ``span`` belongs to rival orders of which as many seats are held as
+        they allow. Then one of their holders must move to a line that is outside these orders and
+        not in ``seen``. The result is None if no holder can.
 
-        For example, an order of 2 seats for version 1.0 (seats 0 and 1) has a rival with 1 seat for
-        2.0 (seat 3), and an INCREMENT line adds seat 2 for 1.0. Seats 0 and 1 are held, so the
-        orders carry their limit of 2. A checkout of 2.0 gets seat 3 only after the holder of seat 0
-        has moved to seat 2. Seat 0 then stays free.
+        For example, an order has seats 0 and 1 for version 1.0, and its rival has seat 3 for 2.0.
+        Together they allow 2 seats at a time, and 0 and 1 are held. An INCREMENT line adds seat 2
+        for 1.0. A checkout of 2.0 gets seat 3 only after the holder of seat 0 has moved to seat 2.
         """
         rivalry = span.line.rivalry
         if not rivalry:
@@ -285,12 +288,11 @@ class SeatChoice:
         return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
 
     def _vacate(self, spans: Sequence[Span], seen: set[Span], plan: _Plan) -> Iterator[list[Move]]:
-        """Yield lists of moves. Each list frees one seat of ``spans``: the seat of its first move.
+        """Yield ways to free a seat of ``spans``, each as a list of moves of holders.
 
-        A holder can be on a better seat than it needs, because the lower line was full when the
-        holder came, or because a new license has renumbered the seats. If the lower line is still
-        full, one of its holders may move on in turn. No holder moves to a line in ``seen``, which
-        ends the recursion.
+        The first move of a list takes the holder of that seat to another license line. If that line
+        is full, the next move takes one of its holders to a third line, and so on. No holder moves
+        to a line in ``seen``, which ends the recursion.
 
         For example, seat 0 is for version 1.0, seat 1 for 2.0 and seat 2 for 3.0. Seat 0 is free,
         ann runs 1.0 on seat 1, and bob runs 2.0 on seat 2. A checkout of 3.0 needs seat 2, but bob
@@ -340,7 +342,7 @@ class SeatChoice:
     def _may_move(
         self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
     ) -> bool:
-        """Whether the holder of ``seat`` can move from ``line`` to ``to`` and lose nothing.
+        """Whether the holder of ``seat`` may be moved from its license ``line`` to ``to``.
 
         The license line ``to`` must cover the versions of the holder and of all checkouts that
         share its seat. It must belong to the same suite, and have BORROW if the seat is borrowed.
@@ -381,9 +383,10 @@ class SeatChoice:
     def _may_move_group(self, owner: Grant, to: LicensedLine, left: Collection[int]) -> bool:
         """Whether the checkouts that share the seats of ``owner`` can move to the line ``to``.
 
-        The name of a group depends on its license line, so the move renames the group. Two groups
-        must never get one name, since a group has one owner. So the new name must not be in use,
-        and must not be the name that the new checkout or another moving holder will get.
+        A group is identified by a name that is made from its license line and its holder, so the
+        move renames it. The move is refused if another group has the new name. It is also refused
+        if the new checkout, or the holder of a seat in ``left``, could get that name. ``left`` has
+        the seats whose holders already make way.
         """
         held = self.groups.owner(owner.group)
         if not held or held.grant != owner:

@@ -1,6 +1,6 @@
 """Keep running counts of the held seats for MAX, RESERVE and LINGER.
 
-Without them, each checkout under such a rule would scan the seat table.
+Without these counts, each checkout under such a rule would scan the seat table.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ class SeatCounts:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all seats are counted."""
+        """Whether `count_some` has counted all seats that were held when counting began."""
         return not self._uncounted
 
     def count_some(self) -> None:
-        """Add the next `COUNTED_AT_ONCE` held seats of the table to the counts."""
+        """Count up to `COUNTED_AT_ONCE` held seats of the seat table that are not counted yet."""
         for _ in range(min(COUNTED_AT_ONCE, len(self._uncounted))):
             self._count(self._uncounted.popitem()[1], 1)
 
     def update(self, records: Iterable[Record]) -> None:
-        """Update the counts for these new records, before they are applied to the table."""
+        """Update the counts of held seats for new records, before the seat table gets them."""
         for record in records:
             if isinstance(record, SeatRecord):
                 known = self._table.seat(record.feature, record.index)
@@ -82,7 +82,10 @@ class SeatCounts:
         return self._lingering.of(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _count(self, seat: SeatRecord, change: int) -> None:
-        """Add a held seat to the counts (``change`` is 1), or take it out of them (-1)."""
+        """Add a held seat to the counts for MAX, RESERVE and LINGER, or take it out of them.
+
+        ``change`` is 1 to add the seat, and -1 to take it out.
+        """
         grant = seat.grant
         feature = seat.feature
         if grant is None:

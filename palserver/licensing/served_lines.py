@@ -1,8 +1,9 @@
 """Turn a license file into the license lines of each pool, as the licensing rules need them.
 
-With ``strict``, which palserver always uses, a line gives no seats if it has a restriction that the
-server does not enforce, and denials name a license file without its folder. The fake triad can turn
-``strict`` off, and then serves such a line without its restriction.
+With the argument ``strict``, a line gives no seats if it has a restriction that the server does not
+enforce, such as PLATFORMS. Denials then also name a license file without its folder. palserver is
+always strict. The fake triad can turn ``strict`` off, and then serves such a line and ignores the
+restriction.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ def licensed_lines(
 ) -> dict[str, tuple[LicensedLine, ...]]:
     """Return the license lines of each feature, in the order in which their seats are numbered.
 
-    The feature's own lines and the lines of packages come first, and then their overdraft. The
-    rivals of the winning order come last. So no held seat number passes to another line when a
-    rival is added or removed.
+    The regular seats come first, then the overdraft, and then the rivals of the winning order. So
+    adding or removing a rival does not renumber the seats of the winner. With ``strict``, a line is
+    left out if it has a restriction that the server does not enforce, such as PLATFORMS.
     """
     rivalries = find_rivalries(license_file)
     ignored = {line for line, _ in not_served(license_file, strict=strict)}
@@ -66,7 +67,11 @@ def licensed_lines(
 
 
 def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
-    """Return the features and components that have a license line which is not served."""
+    """Return the names of the features that have a license line which the server ignores.
+
+    An example is a line with PLATFORMS, which the server cannot enforce. If such a line licenses a
+    package, its components are returned too.
+    """
     ignored = {line for line, _ in not_served(license_file)}
     names = {line.name for line in license_file.features if line.line in ignored}
     names.update(each.name for each in entitlements(license_file) if each.line.line in ignored)
@@ -74,7 +79,11 @@ def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
 
 
 def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
-    """Return the file and the line number of a license line, as a denial shows them to clients."""
+    """Return where license line ``number`` is, for a denial, such as ``a.lic, line 3``.
+
+    With ``strict``, clients are not shown the server's folders: one of several files is named
+    without its folder, and a single file is called "license file".
+    """
     path, line = license_file.locate(number)
     if strict:
         path = re.split(r"[/\\]", path)[-1] if path and license_file.parts else None
@@ -106,7 +115,8 @@ def _licensed(each: Entitlement, source: str, daemon: str, *, of_suite: bool) ->
 def _shared_by(letters: str) -> tuple[str, ...] | None:
     """Return the fields that a value of DUP_GROUP compares; None if seats are not shared.
 
-    V stands for vendor data, which clients do not send. So nothing is shared with a V.
+    The letter V stands for vendor data, which clients do not send. So a value with a V shares no
+    seats.
 
     >>> [_shared_by(each) for each in ("UH", "SITE", "NONE", "UV")]
     [('user', 'host'), (), None, None]
@@ -119,7 +129,10 @@ def _shared_by(letters: str) -> tuple[str, ...] | None:
 
 
 def _borrow_s(hours: str | None) -> float:
-    """Read ``BORROW`` or ``BORROW=hours``, in seconds; 0 for a line without it."""
+    """Return the longest loan in seconds, given the value ``hours`` of a line's BORROW keyword.
+
+    None, for a line without BORROW, gives 0. BORROW without a value gives one week.
+    """
     if hours is None:
         return 0.0
     return int(hours) * HOUR_S if hours else DEFAULT_BORROW_S

@@ -42,17 +42,18 @@ EXPIRED_AT_ONCE = 100
 
 
 class LicenseService:
-    """Decides the requests of one term, one at a time. ``now`` is the master's elapsed time.
+    """Decides the checkouts, renewals and returns of one master's term, one at a time.
 
-    The service only reads ``table``. The caller applies the records of each decision to it before
-    the next call, or the next checkout would find the same seats free.
+    The service only reads the seat ``table``. The caller must apply the records of each decision to
+    the table before it asks for the next decision. Otherwise the next checkout would find the same
+    seats free. In all methods, ``now`` is the master's elapsed time in seconds.
 
     Args:
         failover: How long a change of master may take, in seconds.
         grace_s: How long leases are still renewed after the end of their license.
 
     Attributes:
-        state: What all decisions of the term work on.
+        state: The seat table with its indexes, the license and the rules of the options file.
     """
 
     def __init__(
@@ -74,7 +75,7 @@ class LicenseService:
 
     @property
     def next_expiry(self) -> float:
-        """When to call `expire` again. No lease expires before this."""
+        """The time at which the master must run `expire` again. No lease expires earlier."""
         return self.state.next_expiry
 
     def serve(self, request: Request, *, waited_s: float, now: float) -> Decision:
@@ -138,7 +139,7 @@ class LicenseService:
         state.count_seats()
 
     def ids_of(self, feature: str, user: str, host: str | None) -> list[str]:
-        """Return the ids of a user's checkouts of a feature on ``host``; for None, on any host.
+        """Return the ids of a user's checkouts of a feature on ``host``, or on any host if None.
 
         Scans the whole seat table.
         """

@@ -9,12 +9,12 @@ All these records carry the name of their group, so the next master finds the gr
 table. When the owner leaves, its seats pass to the largest sharer in the same write. So they are
 never free while a sharer uses them.
 
-A sharer may run a higher version than the owner. The table counts a seat for its owner's version,
-so `Groups.uses` corrects that count.
+A sharer may run a higher version than the owner. The seat table counts a shared seat for its
+owner's version, and `Groups.uses` counts it for the highest version that runs on it.
 
 A loan owns a group only if it has taken over a seat that its user's other programs were sharing. No
-further checkout may join that group during the loan. So the group gets a special name
-(`loan_group_name`): servers of older releases would let checkouts join a group with the usual name.
+further checkout may join that group during the loan. Servers of older releases do not know this
+rule, and find a group by its usual name. So the group gets another name (`loan_group_name`).
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -
     The name is a digest of the feature, the line's version and suite, and the holder's user, host
     or display. It is empty if the line has no DUP_GROUP.
 
-    Servers of older releases let any checkout up to the line's version join a group of this name.
-    So a group is named by the lowest line of its seats, and is renamed when it moves to a lower
-    line.
+    If a group has seats of several lines, pass the line with the lowest version. Servers of older
+    releases let any checkout up to the version in the name join the group. A group with a seat for
+    1.0 that was named after 2.0 would let users run 2.0 on that seat.
     """
     if line.shared_by is None:
         return ""
@@ -72,8 +72,9 @@ def name_after_move(
 ) -> str:
     """Return the name that the group of a lease has after it moves to the license line ``to``.
 
-    The name stays if it was made from a line with the same DUP_GROUP and no higher version than
-    ``to``. It is empty if the lease has no group, or if ``to`` has no DUP_GROUP.
+    A group's name is made from a license line of the ``pool``. The group keeps its name if that
+    line has the same DUP_GROUP as ``to``, and no higher version. Otherwise the new name is made
+    from ``to``. The result is empty if the lease has no group, or if ``to`` has no DUP_GROUP.
     """
     lower = (e for e in pool if e.shared_by == to.shared_by and covers(to, e.version))
     if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
@@ -110,7 +111,7 @@ def suite_of(table: Table, grant: Grant) -> str:
 def feature_of(seat: SeatRecord) -> str:
     """Return the feature that the checkout of this record uses.
 
-    The record of a sharer has that name with a prefix, which is removed here.
+    For a sharer, ``seat.feature`` begins with `SHARER_POOL_PREFIX`, which is removed here.
     """
     return seat.feature.removeprefix(SHARER_POOL_PREFIX)
 
@@ -160,7 +161,7 @@ class Groups:
         self._correct(self._sharers, 1)
 
     def owner(self, group: str) -> SeatRecord | None:
-        """Return the record of the owner's first seat; None if there is no such group."""
+        """Return the first seat record of a group's owner; None if there is no such group."""
         known = self._owners.get(group)
         return known and self._table.holding(grant_of(known).id)
 
@@ -187,10 +188,13 @@ class Groups:
     ) -> list[SeatRecord]:
         """Return the owners of the groups that a holder may join under the DUP_GROUP of ``line``.
 
-        Normally the groups are looked up by the holder, since a group's name is made from a version
-        that a new license may lack. But if the lines of the ``pool`` differ in DUP_GROUP, they are
-        looked up by name. Otherwise a checkout that shares by user could join a group that shares
-        by host, only because that group's owner is the same user.
+        ``pool`` has all license lines of the feature. If they agree in DUP_GROUP, the groups are
+        found by their owner's user, host or display. That also finds groups that began under an
+        earlier license.
+
+        If the lines differ in DUP_GROUP, that search could let a checkout that shares by user join
+        a group that shares by host. So the groups are then found by `group_name`, for each line
+        with the same DUP_GROUP as ``line``.
         """
         lines = [each for each in pool if each.suite == line.suite]
         alike = [each for each in lines if each.shared_by == line.shared_by]
@@ -207,7 +211,10 @@ class Groups:
         ]
 
     def _index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolder:
-        """Return the groups of a pool by holder. The first call of a term scans the pool."""
+        """Return an index of a pool's groups by the fields ``shared_by`` of their owners.
+
+        The fields are some of user, host and display. The index is built on first use, and kept.
+        """
         index = self._by_holder.get(feature)
         if index is None or index.shared_by != shared_by:
             index = self._by_holder[feature] = _GroupsByHolder(shared_by)
@@ -253,9 +260,9 @@ class Groups:
     ) -> tuple[SeatRecord, ...]:
         """Return the records that pass the seats of a leaving owner to the group's largest sharer.
 
-        Sharers whose ids are in ``leaving`` are passed over. The last record frees the entry that
-        the new owner had as a sharer. The result is empty if no sharer stays, or if ``owner`` does
-        not own its group.
+        ``leaving`` has the ids of all checkouts that end in this write; these get no seats. The
+        last record of the result clears the new owner's former record as a sharer. The result is
+        empty if no sharer stays, or if ``owner`` does not own its group.
         """
         grant = grant_of(owner)
         sharers = self._sharers.get(grant.group)
@@ -275,7 +282,7 @@ class Groups:
         )
 
     def update(self, records: Iterable[Record]) -> None:
-        """Update the index for these new records, before they are applied to the table."""
+        """Update each group's owner and sharers for new records, before the table gets them."""
         seats = [record for record in records if isinstance(record, SeatRecord)]
         before = [
             self._table.seat(e.feature, e.index) for e in seats if self._owners or self._sharers
@@ -291,11 +298,11 @@ class Groups:
         self._correct(changed, 1)
 
     def _correct(self, groups: Iterable[str], sign: int) -> None:
-        """Update the corrections that `uses` applies to the table's count of seats by version.
+        """Add (``sign`` 1) or take back (-1) these groups' corrections to the count by version.
 
-        The table counts a shared seat for its owner's version. If a sharer runs 2.0 on the seat of
-        an owner of 1.0, the correction is +1 for 2.0 and -1 for 1.0. A ``sign`` of 1 adds the
-        corrections of these groups, and -1 takes them back.
+        The seat table counts a shared seat for its owner's version, but it must count for the
+        highest version that runs on it. If a sharer runs 2.0 on the seat of an owner of 1.0, the
+        correction is +1 for 2.0 and -1 for 1.0. `uses` applies the corrections.
         """
         for group in groups:
             if group in self._sharers and (owner := self._owners.get(group)):

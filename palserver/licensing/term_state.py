@@ -1,7 +1,8 @@
 """What the master knows during one term, and the steps that several kinds of request share.
 
-Only the seat table is stored. When each lease ends, the order of the queues, the groups and the
-counts are in memory, and each new master derives them from the table.
+Only the seat table is stored. Each new master derives the rest from the table and keeps it in
+memory: when each lease ends, the order of the queues, the groups that share seats, and the counts
+of held seats for MAX and RESERVE.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class TermState:
 
     @property
     def next_expiry(self) -> float:
-        """When `LicenseService.expire` has work again. No lease expires before this."""
+        """The time at which `LicenseService.expire` must run again. No lease expires earlier."""
         is_counting = self.counts is not None and not self.counts.is_complete
         return self._began if self._unscheduled or is_counting else self.ends.next_check_at
 
@@ -94,8 +95,8 @@ class TermState:
     def count_seats(self) -> SeatCounts | None:
         """Return the counts of held seats for MAX, RESERVE and LINGER; None without such rules.
 
-        The table is scanned once for each options file, when the first request needs the counts.
-        `LicenseService.expire` continues the scan of a large table.
+        The counts are made by a scan of the seat table, once for each options file. For a large
+        table they are incomplete at first, and `LicenseService.expire` continues the scan in steps.
         """
         if self.rules is None or not self.rules.needs_counts:
             return None
@@ -133,19 +134,19 @@ class TermState:
     def op_of(self, record: Record) -> int:
         """Return the number of the write that must be stored before a reply relies on this record.
 
-        That is 0 for a record of an earlier term, which was stored before this term began.
+        The master numbers its writes to the seat table within a term. The result is 0, for nothing
+        to wait for, if the record is from an earlier term.
         """
         return record.version.op if record.version.term == self.write_log.term else 0
 
     # --- keeping seats ----------------------------------------------------------------------------
 
     def schedule_some(self) -> None:
-        """Set when the leases that this master found in the table expire, for the next batch.
+        """Set the expiry times of up to `STEPS_LIMIT` more leases from before this master's term.
 
-        Each gets a full ttl from the start of this term. Renewals are not stored, so nobody knows
-        when a lease was last renewed. The last master may have confirmed a renewal just before it
-        failed, and that client goes on for a whole ttl. The same holds for the polls that keep a
-        place in a queue.
+        Each lease gets a full ttl from the start of this term. Renewals are not stored, so the
+        former master may have renewed it just before it failed. Places in a queue are treated in
+        the same way.
         """
         some = self._unscheduled[-STEPS_LIMIT:]
         del self._unscheduled[-STEPS_LIMIT:]
@@ -161,9 +162,9 @@ class TermState:
         """Keep the seats of a checkout, or its place in a queue, for another ttl from ``now``.
 
         A borrowed seat is kept until one ttl after the end of the loan, since the borrower's clock
-        may be behind (B5). But the wait for that end is never longer than the whole loan. Otherwise
-        a loan of 3 days that was dated while the server's clock was a year ahead would keep its
-        seat for a year.
+        may be behind (B5). That end is taken to be at most the loan's length from ``now``. For
+        example, a loan of 3 days was granted while the server's clock was a year ahead. After the
+        clock is corrected, its seat is kept for 3 days, and not for a year.
         """
         lent_s = grant.borrowed_until - grant.granted_at
         since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
@@ -187,8 +188,9 @@ class TermState:
     ) -> tuple[list[Record], list[UsageEvent]]:
         """End these checkouts, and return the records to write and the events to log.
 
-        Without a ``reason`` the checkouts were returned, so their seats may linger. ``is_replaced``
-        says that a new loan or lease takes their seats over.
+        ``reason`` is for the log, such as ``EXPIRED``. If it is empty, the clients have returned
+        the checkouts, and their seats may linger. ``is_replaced`` says that a new loan or lease
+        takes the seats over, so that they do not pass to a sharer.
         """
         if not ids:
             return [], []
@@ -205,7 +207,7 @@ class TermState:
     ) -> tuple[tuple[SeatRecord, ...], tuple[UsageEvent, ...]]:
         """Take a checkout out of its queue, and return the records to write and the events to log.
 
-        Both are empty if the checkout is not queued.
+        Both results are empty if the checkout is not queued. ``reason`` is for the log.
         """
         request = self.queue.leave(checkout_id)
         if request is None:
@@ -217,7 +219,8 @@ class TermState:
     def outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
         """Return the ``ids`` of the leases that must end because their license has ended.
 
-        A lease is kept for ``grace_s`` seconds after that end, or while other lines cover it.
+        A lease must end once the server's grace time after the end of its license line has passed.
+        It may stay if the remaining license lines cover its version and all seats in use.
         """
         if not self.has_cutoff:
             return ()

@@ -1,4 +1,4 @@
-"""The events of checkouts that a master logs, and their lines in the debug log (T14)."""
+"""The master's log events for grants, returns, denials and queues, and their text (T14)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class UsageEvent:
 
     @property
     def text(self) -> str:
-        """The line of the debug log, in FLEXnet's layout."""
+        """This event as one line of the server's debug log, in FLEXnet's layout."""
         holder = self.holder
         count = self.checkout.count
         user, host = as_word(str(holder.get("user", ""))), as_word(str(holder.get("host", "")))

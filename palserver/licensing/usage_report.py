@@ -53,12 +53,13 @@ A record is never changed, only replaced, so an entry cannot become outdated.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageReport:
-    """Makes the pages of the usage report from the present state of a master.
+    """Makes the pages of the usage report, which lists each pool with its holders and queue.
 
     Attributes:
         counts: The held seats by rule, if the options file has MAX, RESERVE or LINGER.
         shows_ids: Whether to show the ids of checkouts, or an `opaque_id` for each.
-        made: The cached entries, which earlier reports with the same ``shows_ids`` have made.
+        made: A cache of the holders' entries, shared with earlier reports that had the same
+            ``shows_ids``.
     """
 
     config: NodeConfig
@@ -71,11 +72,11 @@ class UsageReport:
     made: MadeEntries = field(default_factory=dict)
 
     def page(self, after: int | None, now: float) -> dict[str, object]:
-        """Return one page of the report, as the body of a reply.
+        """Return one page of the usage report, as the body of a reply.
 
         Args:
-            after: The value ``next`` of the page before, or 0 for the first page. With None, as
-                from a client that knows no pages, all pools are listed, but only as many holders as
+            after: The field ``next`` of the previous page, or 0 for the first page. None is for a
+                client that does not ask for pages. It gets all pools, but only as many holders as
                 fit on one page.
             now: The master's elapsed time.
         """
@@ -103,11 +104,12 @@ class UsageReport:
     def _entries(
         self, after: int, now: float
     ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
-        """Yield the entries of all pools from the position ``after`` on.
+        """Yield the entries of the usage report, starting at the position ``after``.
 
-        Each comes with its position, its feature, and the list that it belongs in: holders,
-        lingering or queue. An entry with an empty list name marks the start of a pool. The entry is
-        None for the second and further seats of a checkout, which are not listed.
+        Each item is a position, a feature, the name of a list in that feature's report, and the
+        entry for that list. The name is "holders", "lingering" or "queue", or "" for the item that
+        starts a pool. A checkout is listed only under its first seat, so its other seats have the
+        entry None.
         """
         first = 0
         for feature in self._features():
@@ -128,9 +130,10 @@ class UsageReport:
             first += POSITIONS
 
     def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
-        """Return the list in which a held seat is reported, holders or lingering, and its entry.
+        """Return "holders" or "lingering", and a held seat's entry for that list of the report.
 
-        The entry is None unless this is the first seat of its checkout.
+        A borrowed seat is listed as lingering. The entry is None unless this is the first seat of
+        its checkout.
         """
         grant = seat.grant
         # A checkout is listed once, under its first seat.
@@ -164,7 +167,7 @@ class UsageReport:
     # --- pools ------------------------------------------------------------------------------------
 
     def pools(self, now: float) -> list[dict[str, Any]]:
-        """Return all pools without their holders."""
+        """Return each pool's numbers for the usage report, such as its total and used seats."""
         return [self._pool(feature, now) for feature in self._features()]
 
     def _features(self) -> list[str]:
@@ -193,7 +196,7 @@ class UsageReport:
         return pool
 
     def _reservations(self, feature: str) -> list[dict[str, object]]:
-        """Return whom each RESERVE line with unused seats names, and how many are unused."""
+        """Return type, name and unused seats of each RESERVE line that still has unused seats."""
         if self.counts is None:
             return []
         left = self.counts.reservations(feature).by_line()
@@ -207,7 +210,8 @@ class UsageReport:
 def opaque_id(checkout_id: str) -> str:
     """Return a name that stands for a checkout in reports, and is the same at each server.
 
-    Whoever knows the real id can return the checkout's seats. No request accepts this name.
+    A report must not show the real checkout id, since whoever knows it can return the checkout's
+    seats. This name cannot be used for that.
     """
     return f"seat-{sha256(checkout_id.encode()).hexdigest()[:16]}"
 

@@ -65,14 +65,14 @@ class WritePlanner:
         Args:
             allocations: The seats in each pool, as `Allocator` has planned them.
             ttl_s: How long the lease lasts after each renewal.
-            notes_end: Whether the grant stores when its license line ends. A later license may lack
-                the line, and `removal.outlived` still needs that time.
+            notes_end: Whether the grant stores when its license line ends. The server needs that
+                time to end the lease even if a later license lacks the line.
             lent_until: The end of a loan that this checkout extends. The new loan never ends
                 earlier.
 
         Returns:
             The records, with the checkout's own record first; the events for the log; and the
-            license line whose terms the reply names.
+            license line whose end date and VENDOR_STRING go into the reply.
         """
         first = allocations[0]
         line = self._line(first.request.feature, first.request.version, self._seats(first))
@@ -116,7 +116,8 @@ class WritePlanner:
     def _regrouped_record(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
         """Return the record that makes the checkout of ``seat`` a sharer in ``group``.
 
-        Its stored end of the license becomes ``ends`` if that is earlier.
+        A record stores when its checkout's license ends. If the time ``ends`` is earlier, the new
+        record stores ``ends`` instead.
         """
         grant = _regroup(grant_of(seat), group, min(grant_of(seat).license_ends, ends))
         if is_sharer(seat):
@@ -126,10 +127,12 @@ class WritePlanner:
     def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
         """Return the new records of the holders who make way for a checkout.
 
-        If a move changes the name of a group, all records of that group are rewritten. A lease that
-        moves to or from a rival order also gets the end date of its new license line, if that is
-        earlier. With the old date it would outlast the seats that it now has. The sharers of a
-        borrowed seat get the new date but keep their group's name, since no checkout may join them.
+        If a move changes the name of a group, all records of that group are rewritten. The group of
+        a borrowed seat keeps its name, so that no new checkout can join it.
+
+        With ``notes_end``, records store when their license ends. A lease that moves to or from a
+        rival order then gets the end date of its new license line, if that is earlier. So do the
+        sharers of its seat. Otherwise they could be renewed after that line has ended.
         """
         feature = allocation.request.feature
         moves = allocation.moves
@@ -173,8 +176,9 @@ class WritePlanner:
     def _taken(self, allocation: Allocation, grant: Grant, moved_ends: float) -> list[SeatRecord]:
         """Return the records that give a new checkout its seats, or make it a sharer in its group.
 
-        If the checkout is larger than the group's owner, it becomes the owner. ``moved_ends`` is
-        the latest end of the license for the former owner, if the group moves to other seats.
+        If the checkout has more seats than the group's owner, it becomes the owner. If the group
+        moves to another license line, ``moved_ends`` is when that line ends. The record of the
+        present owner then stores no later end of its license than that.
         """
         feature = allocation.request.feature
         owner = allocation.owner
@@ -203,7 +207,7 @@ class WritePlanner:
         return [replace(seat, version=self.version, grant=None) for seat in seats if seat]
 
     def _seats(self, allocation: Allocation) -> list[int]:
-        """Return the numbers of all seats that a checkout will use: its group's, and new ones."""
+        """Return the numbers of a checkout's new seats, and of those that its group keeps."""
         kept = [index for index in self._indexes(allocation.owner) if index not in allocation.left]
         return kept + allocation.indexes
 
@@ -219,10 +223,12 @@ class WritePlanner:
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
         """Return the records that end these checkouts, and the events for the log.
 
-        Without a ``reason`` the checkouts were returned, and their seats may linger. Shared seats
-        pass to a sharer that stays. So give all ids of a write in one call, or seats could pass to
-        a sharer that leaves in the same write. With ``is_replaced`` no seats pass to a sharer,
-        since the new loan or lease takes them over.
+        ``reason`` is for the log. If it is empty, the clients have returned the checkouts, and
+        their seats may linger.
+
+        The seats of a group's owner pass to a sharer that is not in ``ids``. So ``ids`` must have
+        all checkouts that end in this write. With ``is_replaced`` no seats pass to a sharer, since
+        a new loan or lease takes them over.
         """
         leaving = {
             each: seat
@@ -259,9 +265,10 @@ class WritePlanner:
     def _line(self, feature: str, version: str, indexes: list[int]) -> LicensedLine | None:
         """Return the license line whose end date and VENDOR_STRING apply to the seats ``indexes``.
 
-        If the seats are of several valid lines, that is the line that ends first. If none of their
-        lines is still valid for ``version``, it is the pool's line that ends last, and a valid line
-        if there is one.
+        Only lines that are valid now and cover ``version`` are considered. If the seats belong to
+        several such lines, the line that ends first is returned. If they belong to none, the pool's
+        line that ends last is returned, even an invalid line if no other is left. The result is
+        None if the pool has no lines.
         """
         lines = self.config.lines.get(feature, ())
         if len(lines) < 2:
@@ -285,8 +292,8 @@ def _regroup(grant: Grant, group: str, license_ends: float) -> Grant:
 
 
 def _is_internal(grant: Grant) -> bool:
-    """Whether a record is the server's own: a place in a queue, a lingering seat, a removed id.
+    """Whether a grant stands for a place in a queue, a lingering seat or a removed checkout id.
 
-    The end of such a record is not logged as a return.
+    The end of such a grant is not logged as a return.
     """
     return grant.id.startswith((QUEUED_PREFIX, LINGER_PREFIX, REMOVED_PREFIX))
