@@ -42,10 +42,10 @@ class Draft:
         self.use_server: Token | None = None
 
     def served(self) -> Iterator[tuple[Record, FeatureLine | PackageLine]]:
-        """Yield the feature and package lines that need a server, and so a VENDOR line.
+        """Yield the parsed feature and package lines that need a server, each with its tokens.
 
-        Uncounted lines need no server, and neither do the packages of a vendor with uncounted
-        lines.
+        Uncounted lines are left out. So are all PACKAGE lines of a vendor that has an uncounted
+        line, since they may belong to a local license.
         """
         local = {line.vendor for _, line in self.features if line and line.count is None}
         for record, feature in self.features:
@@ -75,7 +75,9 @@ def check_servers(draft: Draft, log: DiagnosticLog) -> None:
 def _check_option(token: Token, index: int, count: int, log: DiagnosticLog) -> None:
     """Log a triad's option, such as PRIMARY_IS_MASTER, that stands on the wrong SERVER line.
 
-    It belongs on the first of three. ``token`` is on line ``index``, from 0, of ``count`` lines.
+    Such an option belongs on the first of three SERVER lines. ``token`` is any word after a host
+    ID. ``index`` says on which SERVER line it stands, from 0, and ``count`` is the number of SERVER
+    lines.
     """
     is_master = token.upper == "PRIMARY_IS_MASTER"
     if not is_master and token.key.upper() not in INTERVAL_KEYS:
@@ -110,7 +112,10 @@ def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticL
 
 
 def _check_ports(servers: list[tuple[Record, ServerLine]], log: DiagnosticLog) -> None:
-    """Warn if a server of a triad has no port, or if the ports differ. Both are valid (T13)."""
+    """Log a warning if a triad's SERVER line has no port, or if the three ports differ.
+
+    Neither is an error (T13), but firewalls and SERVERNAME may not allow for it.
+    """
     for record, server in servers:
         if server.port is None and not any(token.text.isdecimal() for token in record.rest[2:]):
             advice = "It takes the first free port of 27000 to 27009. Set one for firewalls."
@@ -188,7 +193,10 @@ def check_features(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def check_packages(draft: Draft, log: DiagnosticLog) -> None:
-    """Check that each package has a FEATURE line, and a server to license its components."""
+    """Warn of each PACKAGE line that has no FEATURE line, or has only an uncounted FEATURE line.
+
+    An uncounted line is a local license, which does not license the components of a package.
+    """
     counted = {line.name for _, line in draft.features if line and line.count}
     licensed = {line.name for _, line in draft.features if line is not None}
     for record, package in draft.packages:
@@ -230,10 +238,10 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
 
 
 def _is_continued_locally(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
-    """Return whether ``line`` is a local license that a line in ``local`` continues.
+    """Return whether ``line`` is a local license for which ``local`` has a renewal.
 
-    The other line must be for the same computer, cover the version, end later and start in time.
-    The end of ``line`` then needs no warning.
+    A renewal is for the same computer, covers the version, and ends later. It must start by the day
+    after ``line`` ends, or by ``today``.
     """
     last = line.expiry or date.max
     needed_from = max(last.toordinal() + 1, today.toordinal())
@@ -250,7 +258,8 @@ def _is_continued_locally(line: FeatureLine, local: list[FeatureLine], today: da
 def _is_renewed(line: FeatureLine, increments: list[FeatureLine]) -> bool:
     """Return whether INCREMENT lines replace all seats that end on the last day of ``line``.
 
-    They must start on the very next day, and have at least its version.
+    The lines in ``increments`` that start on the next day, with at least the version of ``line``,
+    must have as many seats as end on that last day.
     """
     ending = [each for each in {line, *increments} if each.expiry == line.expiry]
     last = line.expiry or date.max
@@ -264,7 +273,10 @@ def _is_renewed(line: FeatureLine, increments: list[FeatureLine]) -> bool:
 
 
 def check_servername(license_file: LicenseFile, servername: ServerName) -> tuple[Diagnostic, ...]:
-    """Return where SERVERNAME differs from the SERVER lines: in hosts, order or ports."""
+    """Return errors and warnings where SERVERNAME and the license's SERVER lines differ.
+
+    They are compared in their hosts, the order of the hosts, and the ports.
+    """
     log = DiagnosticLog()
     servers, endpoints = license_file.servers, servername.endpoints
     here, there = ([comparable_host(one.host) for one in some] for some in (servers, endpoints))

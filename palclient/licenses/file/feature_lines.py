@@ -1,7 +1,7 @@
 """Parse the FEATURE, INCREMENT, UPGRADE and PACKAGE lines of a license file from their tokens.
 
-A line with an invalid required field is parsed as None. Errors in optional fields are only logged
-here; the module `reader` drops those lines too.
+If a required field is invalid, the parser returns None for the line. If an optional field is
+invalid, it logs an error and returns the line, which the module `reader` then drops.
 """
 
 from __future__ import annotations
@@ -53,12 +53,16 @@ TERMS = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FeatureLine:
-    """A FEATURE, INCREMENT or UPGRADE line, as ``kind`` says.
+    """A FEATURE, INCREMENT or UPGRADE line of a license file. ``kind`` is that keyword.
 
-    It licenses up to ``version`` (an UPGRADE: from ``from_version``) until the end of the day
-    ``expiry``, or forever if that is None. ``count`` is None if it is uncounted. ``attributes``
-    has what follows the count, in order, as (keyword, value). If a later issue replaces it
-    (SUPERSEDE), it licenses nothing, and ``superseded_by`` is the number of that line.
+    Attributes:
+        version: The highest version that the line licenses.
+        expiry: The last valid day; None for a permanent line.
+        count: The number of seats; None for an uncounted line.
+        from_version: For an UPGRADE line, the old version whose seats it upgrades.
+        attributes: The pairs of keyword and value that follow the count, in order.
+        superseded_by: The number of the line that replaces this line by SUPERSEDE, if any. This
+            line then licenses nothing.
     """
 
     kind: str
@@ -88,7 +92,10 @@ class FeatureLine:
         return self.attribute("HOSTID")
 
     def attribute(self, keyword: str) -> str | None:
-        """Return the first value of an attribute, ``""`` if it has none, None if it is absent."""
+        """Return the value of ``keyword`` on this line; None if the line lacks that keyword.
+
+        A keyword without a value gives ``""``. If the keyword is repeated, its first value counts.
+        """
         return _look_up(self.attributes, keyword)
 
     def is_expired(self, today: date) -> bool:
@@ -97,7 +104,7 @@ class FeatureLine:
 
     @property
     def issued(self) -> date | None:
-        """The date of ``ISSUED=`` or else ``START=``, by which SUPERSEDE compares lines."""
+        """The line's date of issue: that in ``ISSUED=``, or else in ``START=``, or else None."""
         day = parse_date(self.attribute("ISSUED") or self.attribute("START") or "")
         return None if day == NEVER else day
 
@@ -116,7 +123,10 @@ class Component:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PackageLine:
-    """A PACKAGE line: features that the FEATURE line with the package's name licenses together."""
+    """A PACKAGE line of a license file, which lists features that are sold together.
+
+    The listed features get their seats from a FEATURE line with the package's name.
+    """
 
     name: str
     vendor: str
@@ -141,15 +151,18 @@ class PackageLine:
         return _has_own_signature(self.attributes)
 
     def attribute(self, keyword: str) -> str | None:
-        """Return the first value of an attribute, ``""`` if it has none, None if it is absent."""
+        """Return the value of ``keyword`` on this line; None if the line lacks that keyword.
+
+        A keyword without a value gives ``""``. If the keyword is repeated, its first value counts.
+        """
         return _look_up(self.attributes, keyword)
 
 
 def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool:
     """Return whether a line's vendor is among ``vendors``, the names on the file's VENDOR lines.
 
-    A line with AUTH= fits any VENDOR line: in FLEXnet, a daemon that several vendors share serves
-    it, under a name of its own.
+    A line with AUTH= is accepted if there is any VENDOR line. FLEXnet serves such lines with a
+    common daemon, whose VENDOR line has the daemon's name and not the vendor's.
     """
     return line.vendor in vendors or (
         bool(vendors) and _look_up(line.attributes, "AUTH") is not None
@@ -218,7 +231,10 @@ def _check_version(token: Token, log: DiagnosticLog) -> bool:
 
 
 def parse_date(text: str) -> date | None:
-    """Return the date of a text such as ``31-dec-2030``, `NEVER` for ``permanent``, or None."""
+    """Parse a date of a license file, such as ``31-dec-2030``; return None if it is invalid.
+
+    ``permanent`` gives `NEVER`.
+    """
     return _read_date(Token(text=text), SilentLog())
 
 
@@ -265,8 +281,8 @@ def _read_count(token: Token, log: DiagnosticLog) -> int | None:
 def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tuple[str, str], ...]:
     """Return the keyword and value of each ``KEY=value`` or flag after a line's seat count.
 
-    The older format gives the license key, the vendor string and the host ID without keywords. They
-    are returned as KEY, VENDOR_STRING and HOSTID.
+    An older license format writes the signature, the vendor string and the host ID without
+    keywords. These values are returned under the keywords KEY, VENDOR_STRING and HOSTID.
     """
     found: list[tuple[str, str]] = []
     keys: set[str] = set()
@@ -293,7 +309,10 @@ def _read_attributes(tokens: tuple[Token, ...], log: DiagnosticLog) -> tuple[tup
 
 
 def _join_braces(tokens: Iterable[Token], log: DiagnosticLog) -> Iterator[Token]:
-    """Join each value in braces: ``AUTH={ vendor=( SIGN=... ) }`` is one attribute."""
+    """Yield the tokens, with those of a value in braces joined into one token.
+
+    For example, ``AUTH={ vendor=( SIGN=... ) }`` becomes one token.
+    """
     start, parts = Token(), list[str]()
     for token in tokens:
         if parts:

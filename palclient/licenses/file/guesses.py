@@ -32,9 +32,10 @@ _CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
 
 
 def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
-    """Return whether a line of ``read`` has a valid signature, given the servers of ``head``.
+    """Return whether a feature or package line of ``read`` has a valid signature.
 
-    A signature also covers the SERVER lines, which a single line that is parsed alone lacks.
+    A signature also covers the SERVER lines of its file, and these are taken from ``head``. So
+    ``read`` may be a single line that was parsed by itself.
     """
     lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
     return any(check_signature(head, line) is Signature.FITS for line in lines)
@@ -43,7 +44,8 @@ def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
 class Guesser:
     """Restores license lines that mail has damaged, by trying variants until the signature fits.
 
-    One instance serves all steps for one file, so that together they keep to `GUESSING_LIMIT`.
+    Use one instance for a whole file. It adds up the length of its wrong guesses, and gives up when
+    that exceeds `GUESSING_LIMIT`.
 
     Attributes:
         gave_up_at: The number of the first line that stays damaged because the limit was reached;
@@ -68,7 +70,7 @@ class Guesser:
         return self._parse(text, DiagnosticLog)
 
     def restore(self, head: LicenseFile, terms: str, sign: str) -> str | None:
-        """Return a license line as it was signed; None if no guess fits its signature.
+        """Undo a mail program's changes to a license line; None if no guess fits its signature.
 
         ``terms`` is the line up to ``SIGN=``, and ``sign`` is the rest. ``head`` has the SERVER
         lines, which the signature also covers. A line that is plain ASCII and not wrapped is

@@ -37,8 +37,8 @@ def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = 
 def find_id_error(text: str) -> str | None:
     """Return what is wrong with one host ID in a few words, or None.
 
-    Valid are hexadecimal digits, ``#`` and decimal digits, ANY, DEMO, and KEYWORD=VALUE. Only the
-    values of INTERNET= and DISK_SERIAL_NUM= are checked; others are the vendor's business.
+    A valid host ID is a hexadecimal number, ``#`` and a decimal number, ANY, DEMO, or
+    KEYWORD=VALUE. The value is checked only for the keywords INTERNET and DISK_SERIAL_NUM.
     """
     key, sign, value = text.partition("=")
     if not sign:
@@ -64,9 +64,9 @@ def _is_internet(value: str) -> bool:
 
 
 def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
-    """Return whether a license's host ID names a machine with the host IDs ``own``.
+    """Return whether a license's ``hostid`` matches one of a machine's host IDs, ``own``.
 
-    ``hostid`` may be several, separated by blanks; one that matches is enough.
+    ``hostid`` may list several host IDs, separated by blanks. One match is enough.
     """
     owned = {normalize_hostid(one) for one in own}
     return any(_matches(normalize_hostid(one), owned) for one in hostid.split())

@@ -69,9 +69,10 @@ class Record:
 
 
 def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, bool]:
-    """Return the text of a file or of content (``bytes``), the path, and whether it is Unicode.
+    """Read a license or options file, and return its text, its path, and whether it is Unicode.
 
-    A file that is not UTF-8, UTF-16 or UTF-32 is read as Latin-1.
+    ``source`` is a path, or the content as ``bytes``; the returned path is then None. A file that
+    is not UTF-8, UTF-16 or UTF-32 is read as Latin-1.
 
     Raises:
         LicenseFileError: The file cannot be read, is larger than 4 MiB, or is not text.
@@ -120,7 +121,7 @@ def count_tokens(text: str) -> int:
 
 
 def split_lines(text: str) -> list[str]:
-    """Return the lines of a file as ``Diagnostic.line`` counts them."""
+    """Split a file's text into lines, in the way that the line numbers in messages assume."""
     return LINE_END.split(text)
 
 
@@ -141,9 +142,10 @@ def read_records(
 ) -> Iterator[Record]:
     """Yield the logical lines of a file, without comments and empty lines.
 
-    A backslash at the end of a line continues it. But a line that begins with one of ``keywords``
-    starts a new record anyway, since the backslash is probably a slip. ``is_rest`` can overrule
-    that: it gets the unfinished record's keyword and the line, and returns True to join them.
+    A backslash at the end of a line joins the next line to it. If that next line begins with one of
+    ``keywords``, the backslash is taken for a slip, and the lines are not joined. ``is_rest`` can
+    overrule this. It gets the first line's keyword and the next line's text, and returns True to
+    join them.
     """
     parts: list[_Line] = []
     in_comment = in_quotes = False
@@ -194,7 +196,7 @@ def _joins(
         is_open: The line before it ends with a backslash.
         starts: ``line`` begins with a keyword, such as FEATURE.
         in_quotes: The line before it ends inside quotes.
-        log: Gets a warning if a backslash is missing or too many.
+        log: Gets a warning if the line before lacks a backslash, or has one by mistake.
     """
     at = Token(line=line.number, column=len(line.text) - len(line.text.lstrip(_BLANKS)) + 1)
     if is_open and starts:

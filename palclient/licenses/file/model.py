@@ -20,10 +20,12 @@ class LicenseFile:
         features: The valid FEATURE, INCREMENT and UPGRADE lines.
         problems: All errors and warnings. An invalid line appears only here.
         server_errors: The errors of SERVER lines, with which no server can start.
-        parts: For joined files: the number of each file's first line in ``text``, and its path.
-        rivals: For joined files: the numbers of the FEATURE lines that are served as rival orders,
-            beside the first FEATURE line of their name.
-        wrong_format: What the file is if it fails for not being plain text, such as ``rtf``.
+        parts: For each of the joined files, the line number at which it begins in ``text``, and its
+            path.
+        rivals: The line numbers of the FEATURE lines that are rivals of a winning order. Only
+            joined files have any.
+        wrong_format: The file's format, such as ``rtf``, if it has errors because it is not plain
+            text.
     """
 
     servers: tuple[ServerLine, ...] = ()
@@ -61,7 +63,7 @@ class LicenseFile:
         return DEFAULT_INTERVAL_S if interval_s is None else interval_s
 
     def locate(self, line: int) -> tuple[str | None, int]:
-        """Translate a line number of joined files into a file's path and its own line number."""
+        """Return from which file a ``line`` of the joined text comes: its path and line number."""
         begun = [part for part in self.parts if part[0] <= line]
         first, path = begun[-1] if begun else (1, self.path)
         return path, line - first + 1
@@ -74,6 +76,6 @@ class LicenseFile:
         return line - self.locate(line)[1]
 
     def explain(self, problem: Diagnostic) -> str:
-        """Format a problem for people: its position, its line with a caret, and the advice."""
+        """Return a problem as text: its position, the faulty line with a caret, and advice."""
         name = self.path or "license file"
         return format_diagnostic(problem, name=name, lines=split_lines(self.text))

@@ -69,13 +69,13 @@ def _own(line: FeatureLine) -> Entitlement:
 
 
 def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, PackageLine, bool]]:
-    """Yield each feature line that licenses a package, with the PACKAGE line and a flag.
+    """Yield each feature line that licenses a package, its PACKAGE line, and whether it counts.
 
-    The flag is False once the components of the file exceed `COMPONENTS_LIMIT`.
+    The third value becomes False once the components of all lines so far exceed `COMPONENTS_LIMIT`.
 
-    A line gets the first package with its name, vendor and version, or else the first without a
-    version. So a copy of a PACKAGE line adds no seats. Among joined files a line looks in its own
-    file first, since a renewal may have other components than the order before it.
+    A feature line uses only one PACKAGE line: the first with its name, vendor and version, or else
+    the first with its name and vendor that has no version. Among joined files, its own file is
+    searched first, since a renewal may list other components than the earlier order.
     """
     packages: dict[object, PackageLine] = {}
     for each in _not_superseded(license_file.packages):

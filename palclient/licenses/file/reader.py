@@ -1,6 +1,6 @@
-"""License files: bytes to a ``LicenseFile`` with all its diagnostics.
+"""Read a license file into a ``LicenseFile``, with its errors and warnings.
 
-Any text gives a ``LicenseFile``; its invalid parts are reported in ``problems``.
+Invalid lines raise no exception. They are reported in the result's ``problems``.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ _match_joined = re.compile(
 def read_license_file(source: Source) -> LicenseFile:
     r"""Read a license file. Blocks while it reads.
 
-    What a mail program or an editor has done to it is undone, and ``text`` is the repaired text.
+    Damage by a mail program or an editor, such as wrapped lines, is undone. The result's ``text``
+    is the repaired text.
 
     Args:
         source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).
@@ -79,9 +80,10 @@ def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> Licens
 
 
 def _name_format(read: LicenseFile) -> LicenseFile:
-    """If a file has errors because it is RTF, HTML or the like, replace them by one that says so.
+    """Replace the errors of a file that is RTF, HTML or the like by one that names its format.
 
-    Lines whose signatures no longer fit are dropped. Any other file is returned unchanged.
+    In such a file, the lines whose signatures do not fit are dropped too. A plain text file, or a
+    file without errors and broken signatures, is returned unchanged.
     """
     key, line = find_text_format(read.text, has_features=bool(read.features))
     key = find_binary_format(read.text[:8].encode("ascii", "replace")) or key
@@ -190,10 +192,10 @@ def _add(record: Record, draft: Draft, log: DiagnosticLog) -> None:
 def _read_if_valid(
     read: Callable[[Record, DiagnosticLog], Line | None], record: Record, log: DiagnosticLog
 ) -> Line | None:
-    """Parse a record with ``read``; return None if that logs any error for it.
+    """Parse a license line with the function ``read``; return None if the line has any error.
 
-    An error in an optional field also makes the line license nothing, since the signature covers
-    all fields.
+    Even an error in an optional field counts. The publisher has signed all fields, so the line must
+    not be used with some of them ignored.
     """
     line = read(record, log)
     return None if log.has_error(record.tokens) else line

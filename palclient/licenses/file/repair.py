@@ -35,7 +35,7 @@ _LIMIT_MET = (
 
 
 def _broken(*parts: str) -> str:
-    """Return a pattern in which a line break may follow each of these parts."""
+    """Return a regular expression for these parts, with any blanks or line breaks between them."""
     return r"\s*+".join(parts)
 
 
@@ -67,9 +67,11 @@ _CONTINUATION_IN_VALUE = re.compile(r"(?<!\s)\s++\\\s++")
 
 
 def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
-    """Return a license's text as it was before mail or an editor damaged it, where that is sure.
+    """Return a license's text with the damage by a mail program or an editor undone.
 
-    A file without errors, whose signatures fit, is returned unchanged. Each change is logged.
+    For example, a wrapped line is joined again if its signature then fits. A file without errors,
+    whose signatures fit, is returned unchanged. Each change is logged. ``parse`` parses each text
+    that is tried.
     """
     guesser = Guesser(parse)
     text = _apply((_drop_lead_ins, _restore_line_ends, *_OTHER_STEPS), read, guesser, log).text
@@ -82,9 +84,10 @@ def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
 
 
 def find_limit(read: LicenseFile) -> Diagnostic | None:
-    """Return the warning that damaged lines were left as they are, for too many wrong guesses.
+    """Return the file's warning that the repair of its damaged lines was given up, or None.
 
-    The result is None if reading the file has not reached `GUESSING_LIMIT`.
+    The reader repairs lines that mail has damaged by guessing, and gives up when its wrong guesses
+    exceed `GUESSING_LIMIT`.
     """
     return next((each for each in read.problems if each.message == _LIMIT_MET), None)
 
@@ -147,7 +150,7 @@ def _drop_lead_ins(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> s
 
 
 def _restore_line_ends(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Return the text with lines separated that a chat or a web form has run together.
+    """Return a license's text with the line breaks put back that a chat or web form has removed.
 
     The result is None unless more signatures fit afterwards than before.
     """
@@ -195,7 +198,7 @@ def _has_hostid(server_line: str) -> bool:
 
 
 def _replace_blanks(read: LicenseFile, _guesser: Guesser, log: DiagnosticLog) -> str | None:
-    """Return the text with plain blanks for no-break spaces and the like; None if it has none.
+    """Return a license's text with no-break spaces and the like made plain; None for no change.
 
     Only lines with errors are changed, and in them only what is outside quotes.
     """
@@ -248,7 +251,7 @@ def _mask_letter(read: LicenseFile, guesser: Guesser, log: DiagnosticLog) -> str
 
 
 def _is_keyword(word: str) -> bool:
-    """Return whether a word is a keyword in capitals, maybe misspelled."""
+    """Return whether a word is in capitals, and is or resembles a keyword such as FEATURE."""
     return word.isupper() and bool(suggest(word, _KEYWORDS))
 
 

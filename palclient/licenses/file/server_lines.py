@@ -30,11 +30,13 @@ _match_public_key = re.compile("[0-9a-f]{64}").fullmatch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLine:
-    """A SERVER line; ``heartbeat_interval_s`` is HEARTBEAT_INTERVAL or SERVER_TIMEOUT, or None.
+    """A SERVER line of a license file.
 
-    ``hostid`` is as written, without quotes; several are separated by blanks. Without a ``port``
-    the server takes the first free one of 27000 to 27009. ``key`` is the public key with
-    which this server signs its answers, 64 hexadecimal digits.
+    Attributes:
+        hostid: The host ID as it is written, without quotes. Several are separated by blanks.
+        port: None if the server takes the first free port of 27000 to 27009.
+        heartbeat_interval_s: The value of HEARTBEAT_INTERVAL or SERVER_TIMEOUT, or None.
+        key: The public key with which this server signs its answers, in 64 hexadecimal digits.
     """
 
     host: str
@@ -48,7 +50,11 @@ class ServerLine:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VendorLine:
-    """A VENDOR or DAEMON line: the daemon's name, path, options file and port, None if absent."""
+    """A VENDOR or DAEMON line of a license file.
+
+    It has the vendor's name, and may name FLEXnet's daemon program (``path``), an options file and
+    a port. A field that the line does not give is None.
+    """
 
     name: str
     path: str | None = None
@@ -58,9 +64,9 @@ class VendorLine:
 
 
 def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
-    """Parse a SERVER line; log an error and return None if it names no host.
+    """Parse a SERVER line and log its errors; return None if it names no host.
 
-    Such a line still counts when the number of SERVER lines is checked (T12).
+    A line without a host still counts in the check that a file has one or three SERVER lines (T12).
     """
     tokens = _join_placeholder(record.rest)
     if not tokens:
@@ -96,7 +102,7 @@ def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
 def _take_key(
     tokens: tuple[Token, ...], log: DiagnosticLog
 ) -> tuple[str | None, tuple[Token, ...]]:
-    """Return the value of ``KEY=``, if there is one, and the other options."""
+    """Return a SERVER line's public key (``KEY=``) or None, and the tokens without that option."""
     others = tuple(token for token in tokens if token.key.upper() != "KEY")
     for token in tokens:
         if token.key.upper() == "KEY":
@@ -108,7 +114,7 @@ def _take_key(
 
 
 def _join_placeholder(tokens: tuple[Token, ...]) -> tuple[Token, ...]:
-    """Join the words of a placeholder such as ``<name of your server>``."""
+    """Return the tokens, with a leading placeholder such as ``<your server>`` as one token."""
     ends = [index for index, token in enumerate(tokens[:9]) if token.text.endswith(">")]
     if not ends or not tokens[0].text.startswith("<"):
         return tokens
@@ -119,7 +125,7 @@ def _join_placeholder(tokens: tuple[Token, ...]) -> tuple[Token, ...]:
 def _read_options(
     tokens: tuple[Token, ...], log: DiagnosticLog
 ) -> tuple[int | None, bool, int | None]:
-    """Return the port, whether PRIMARY_IS_MASTER is set, and the heartbeat interval (seconds)."""
+    """Return a SERVER line's port, whether it has PRIMARY_IS_MASTER, and its heartbeat interval."""
     port, is_master, interval_s = None, False, None
     has_port = False
     early: Token | None = None
@@ -152,7 +158,10 @@ def compute_silence_s(interval_s: int) -> int:
 
 
 def _read_interval(token: Token, log: DiagnosticLog) -> int | None:
-    """Read a heartbeat interval: 0 to 120 s, and more than 30 s is a warning (T10)."""
+    """Return the seconds of ``HEARTBEAT_INTERVAL=``; None if its value is not a number.
+
+    A value above 120 is logged as an error, and a value above 30 as a warning (T10).
+    """
     if not is_number(token.value):
         what = f"{clip(token.key)} must be a number of seconds, got '{clip(token.value)}'."
         log.error(token, what, f"Write {token.key}=20, for example.")
@@ -176,7 +185,10 @@ def _read_port(at: Token, text: str, log: DiagnosticLog) -> int | None:
 
 
 def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
-    """Read ``VENDOR name [path] [[OPTIONS=]file] [[PORT=]port]``; return None without a name."""
+    """Parse a VENDOR line; return None if it names no vendor.
+
+    The form is ``VENDOR name [path] [[OPTIONS=]file] [[PORT=]port]``.
+    """
     first = record.tokens[0]
     if not record.rest:
         what = f"{record.keyword} line without a name."

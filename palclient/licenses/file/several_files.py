@@ -35,10 +35,11 @@ OTHER_SERVERS = (
 
 
 def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None) -> LicenseFile:
-    """Return all lines of these files under one set of SERVER lines, without copies.
+    """Join a server's license files into one license, with a single set of SERVER lines.
 
-    A single file is returned as it is. `LicenseFile.locate` says where a line comes from.
-    The SERVER lines are those of ``main``, which is one of the files.
+    A single file is returned as it is. The SERVER lines are taken from ``main``, which must be one
+    of the ``files``. Without ``main``, the first file with SERVER and FEATURE lines is preferred. A
+    feature line that is in several files is kept only once.
 
     Raises:
         LicenseFileError: The joined text is larger than a license file may be.
@@ -79,7 +80,10 @@ def join_licenses(files: Sequence[LicenseFile], main: LicenseFile | None = None)
 
 
 def explain_too_large(sizes: Mapping[str, int], limit_bytes: int) -> LicenseFileError:
-    """Return the error for files that are too large together. ``sizes`` are in bytes, by path."""
+    """Return the error that says that a server's license files together exceed ``limit_bytes``.
+
+    ``sizes`` maps each file's path to its size in bytes. The error names the largest files.
+    """
     largest = sorted(sizes, key=sizes.__getitem__, reverse=True)[:LARGEST_SHOWN]
     names = ", ".join(f"{path} ({sizes[path] >> 10} KiB)" for path in largest)
     return LicenseFileError(
@@ -91,15 +95,16 @@ def explain_too_large(sizes: Mapping[str, int], limit_bytes: int) -> LicenseFile
 
 
 def drop_lines(joined: LicenseFile, numbers: Collection[int]) -> LicenseFile:
-    """Return the license parsed anew, without the records that begin at these line numbers."""
+    """Return a license without the lines that have these numbers, and their continuation lines."""
     return _read(_without(joined.text, numbers))
 
 
 def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: DiagnosticLog) -> None:
-    """Log the problems of one file that cannot be seen once it is joined with the others.
+    """Log the problems of one license file that joining it with other files would hide.
 
     These are a wrong encoding, an empty file, and SERVER lines that are invalid or differ from the
-    SERVER lines of ``head``. ``offset`` is the number of lines before the file in the joined text.
+    SERVER lines of ``head``, the file whose SERVER lines are used. ``offset`` is the number of
+    lines before the file in the joined text.
     """
 
     def repeat(problem: Diagnostic) -> None:
@@ -151,7 +156,10 @@ def _content(line: FeatureLine) -> object:
 
 
 def _without(text: str, dropped: Collection[int]) -> list[str]:
-    """Return the lines of a text; the records that begin at these numbers become empty."""
+    """Return the lines of a license text, with those whose numbers are in ``dropped`` emptied.
+
+    Their continuation lines are emptied too.
+    """
     lines = split_lines(text)
     starts = [each.tokens[0].line for each in read_records(text, KEYWORDS, DiagnosticLog())]
     for start, end in pairwise([*starts, len(lines) + 1]):

@@ -1,7 +1,8 @@
-"""Ed25519 signatures on license lines, in this project's own ``SIGN=`` form.
+"""Sign license lines with Ed25519, and check such signatures.
 
-docs/reference/license-file.md describes the form. Signing needs the extra ``signing``. Only the
-vendor can check a vendor's own signatures.
+docs/reference/license-file.md describes palclient's form of ``SIGN=``. This module needs the
+optional dependency ``palclient[signing]``. It cannot check other forms of ``SIGN=``, such as
+FLEXnet's.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Signature(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SigningKey:
-    """A key pair: the private key of the library ``cryptography``, and the 32 public bytes."""
+    """An Ed25519 key pair that signs license lines. ``public`` is the public key, in 32 bytes."""
 
     private: Ed25519PrivateKey
     public: bytes
@@ -60,7 +61,7 @@ def _with_public(private: Ed25519PrivateKey) -> SigningKey:
 
 
 def require_cryptography() -> None:
-    """Raise ``ConfigError`` if the extra ``signing`` is not installed, or is too old."""
+    """Raise ``ConfigError`` if the package ``cryptography`` is not installed, or is too old."""
     try:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -108,10 +109,13 @@ def write_key(path: str, key: SigningKey) -> None:
 
 
 def read_private_key(source: str | bytes, advice: str) -> PrivateKeyTypes:
-    """Read a private key without a password, from a path or content. Needs ``cryptography``.
+    """Read a private key that has no password, from a file's path or from its content.
+
+    Needs the package ``cryptography``.
 
     Raises:
-        ConfigError: The file cannot be read, or has something else, which the message names.
+        ConfigError: The file cannot be read, has a password, or has no private key. In the last
+            case the error has ``advice`` as its advice.
     """
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import (
@@ -167,7 +171,7 @@ def check_signature(
 
 @lru_cache(maxsize=64)
 def _read_public(public_key: bytes) -> Ed25519PublicKey:
-    """Return the object for 32 bytes of a public key.
+    """Return the ``cryptography`` object for an Ed25519 public key of 32 bytes.
 
     It is cached, since making it takes a third of the time of a signature check.
     """
@@ -205,9 +209,9 @@ _match_sign = re.compile("ed25519:([0-9a-f]{64}):([0-9a-f]{128})").fullmatch
 def signed_text(license_file: LicenseFile, line: FeatureLine | PackageLine) -> bytes:
     """Return the bytes that the signature of a line covers: JSON in ASCII.
 
-    They contain the sorted host IDs and keys of the SERVER lines, and the line without ``SIGN`` and
-    without keywords in lower case, which administrators may change. Hosts, ports, the order of
-    SERVER lines, blanks, quotes and line ends are not signed (docs/reference/license-file.md).
+    The JSON has the host IDs and keys of the SERVER lines, sorted, and the fields of ``line``. It
+    leaves out ``SIGN``, and keywords in lower case, which administrators may change. Host names,
+    ports, blanks, quotes and line ends are not signed either (docs/reference/license-file.md).
     """
     kind = line.kind if isinstance(line, FeatureLine) else "PACKAGE"
     fields: list[object] = [line.name, line.vendor, line.version]
@@ -245,5 +249,5 @@ def read_sign(sign: str) -> tuple[bytes, bytes] | None:
 
 
 def written_sign(public_key: bytes, signature: bytes) -> str:
-    """Return ``ed25519:KEY:SIGNATURE``, both in hexadecimal digits."""
+    """Return the ``SIGN=`` value ``ed25519:KEY:SIGNATURE``, with both parts in hexadecimal."""
     return f"ed25519:{public_key.hex()}:{signature.hex()}"

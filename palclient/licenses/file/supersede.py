@@ -13,9 +13,10 @@ from palclient.licenses.file.feature_lines import FeatureLine, parse_date
 def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
     """Yield the lines, with ``superseded_by`` set on those that another one replaces.
 
-    ``SUPERSEDE`` replaces older lines for its own feature, ``SUPERSEDE="f1 f2"`` those for the
-    features that it lists. The dates are those of ``ISSUED=`` or else ``START=``; a line without
-    one is older than all others, and lines of the same date add up.
+    A line with ``SUPERSEDE`` replaces the older lines of its own feature. With ``SUPERSEDE="f1
+    f2"`` it replaces the older lines of the listed features. A line's date is in ``ISSUED=``, or
+    else in ``START=``. A line without a date counts as older than all others. Lines of the same
+    date do not replace each other.
     """
     features = tuple(features)
     latest: dict[tuple[str, str], tuple[date, int]] = {}
@@ -30,7 +31,8 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
 def find_superseding_lines(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
     """Map each superseded line to the SUPERSEDE line that replaces it.
 
-    If several do, that is the line with the earliest START. The old line serves until that day.
+    If several lines replace it, the line with the earliest START is chosen, since the old line is
+    served only until that day.
     """
     superseding: dict[FeatureLine, FeatureLine] = {}
     earliest: dict[tuple[str, str], FeatureLine] = {}

@@ -43,11 +43,11 @@ def find_binary_format(raw: bytes) -> str:
 
 
 def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
-    """Return what a text is in place of a plain license, and the number of a line that shows it.
+    """Return the format of a license text that is not plain, and a line number that shows it.
 
-    The name is a key of `WORDS`, such as ``rtf`` or ``html``. Plain text gives ``("", 0)``.
-    ``has_features`` says that valid feature lines were read; marks of a mail around them are then
-    ignored.
+    The format is a key of `WORDS`, such as ``rtf`` or ``html``. Plain text gives ``("", 0)``. With
+    ``has_features``, the text has valid feature lines. Quoted lines (``> FEATURE ...``) and mail
+    headers are then ignored, since a good license may stand in a mail.
     """
     for key, trace in (*_MARKUP.items(), *({} if has_features else _IN_PLACE_OF_LINES).items()):
         if found := re.search(trace, text, re.IGNORECASE | re.MULTILINE):
