@@ -13,16 +13,16 @@ from palclient.platforms.smbios import is_unique, was_unique
 def computer_id() -> str:
     """Return the ID that a local license for this computer names: twelve hexadecimal digits.
 
-    It stays the same with or without a dock, Wi-Fi or a VPN, and is the same for all users. It is a
-    digest of the firmware's UUID on Windows and macOS, else of the system's machine id. Without
-    both it is the address of a network adapter, and without that a digest of the host name.
-    Blocks for some milliseconds.
+    The ID stays the same with or without a dock, Wi-Fi or a VPN, and is the same for all users. It
+    is a digest of the firmware's UUID on Windows and macOS, or else of the system's machine id. If
+    neither exists, it is the address of a network adapter. Without an adapter it is a digest of the
+    host name. Blocks for some milliseconds.
     """
     return next(_list_ids(is_unique))
 
 
 def explain_weak_id() -> str:
-    """Return why `computer_id` may change or name other computers, too; empty if it does not."""
+    """Return a warning if this computer's ID may change or is not unique; otherwise ""."""
     if any(_list_system_ids(is_unique)):
         return ""
     if adapters := machine_ids():
@@ -44,8 +44,10 @@ def is_this_computer(hostids: str) -> bool:
 def _list_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
     """Yield all IDs by which a license may name this computer, the ID for new licenses first.
 
-    The later IDs count too, since a license may have been issued before the first was available.
-    ``is_usable`` says whether a firmware UUID or a machine id is unique enough to make an ID.
+    The order is: the IDs made from the firmware's UUID and the machine id, the addresses of the
+    network adapters, and the ID made from the host name. All count, since a license may have been
+    issued when the better sources were not available. ``is_usable`` says whether a firmware UUID or
+    a machine id is unique enough to make an ID.
     """
     yield from _list_system_ids(is_usable)
     yield from (own.hostid for own in machine_ids())
@@ -61,8 +63,9 @@ def _list_system_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
 def _digest(text: str) -> str:
     """Return a computer ID of twelve hexadecimal digits, made from a hash of ``text``.
 
-    The hash keeps the machine's UUID or id private, which other software also relies on. Do not
-    change the formula: licenses that have been issued would no longer fit their computers.
+    ``text`` may be the machine's UUID, which other software also uses, so the hash keeps it
+    private. Do not change the formula: licenses that have been issued would no longer fit their
+    computers.
     """
     digits = bytearray(hmac.digest(text.encode(errors="replace"), b"palclient computer", "sha256"))
     # No adapter can have a multicast address, so none can be set up to pass for this computer.

@@ -46,10 +46,10 @@ def unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
 
 
 def not_served(license_file: LicenseFile, *, strict: bool = True) -> Iterator[tuple[int, str]]:
-    """Yield number and reason for each FEATURE, INCREMENT or UPGRADE line that gives no seats.
+    """Yield line number and reason for each line of a license file that gives a server no seats.
 
-    palserver takes no seats from a line with a restriction that it cannot enforce, such as
-    PLATFORMS. With ``strict=False`` such a line counts as giving seats, and is not yielded.
+    Examples are a superseded line, an uncounted line and an UPGRADE line. With ``strict``, a line
+    with a restriction that palserver cannot enforce, such as PLATFORMS, is yielded too.
     """
     vendors = {vendor.name for vendor in license_file.vendors}
     of_package = {p.line: unenforced_restrictions(p) for p in license_file.packages}
@@ -141,7 +141,11 @@ def is_suite(package: PackageLine) -> bool:
 
 
 def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
-    """Yield line number and reason for each bought package whose components get no seats."""
+    """Yield line number and reason for each package whose components get no seats.
+
+    An example is a PACKAGE line whose FEATURE line has another version. A package without any
+    FEATURE or INCREMENT line is not yielded, since the customer has not bought it.
+    """
     enabled: set[int] = set()
     for line, package, fits in enabled_packages(license_file):
         enabled.add(package.line)
@@ -157,7 +161,11 @@ def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
 def check_options_enforced(
     options: OptionsFile, license_file: LicenseFile | None
 ) -> tuple[Diagnostic, ...]:
-    """Warn of each rule of an options file that has no effect, or another than it seems to have."""
+    """Return warnings of rules in an options file that have no effect, or an unexpected effect.
+
+    For example, a rule for PROJECT matches nobody, and a rule with ``VERSION=`` applies to the
+    seats of all versions.
+    """
     log = DiagnosticLog()
     versions: defaultdict[str | None, set[object]] = defaultdict(set)
     of_rivals: defaultdict[str | None, set[object]] = defaultdict(set)

@@ -63,7 +63,7 @@ class Finding:
 
     @property
     def text(self) -> str:
-        """The problem's message followed by its advice, without the file and the line."""
+        """The message and the advice of this error or warning, without file and line number."""
         return f"{self.problem.message} {self.problem.advice}".strip()
 
 
@@ -99,7 +99,7 @@ def judge_files(
     Args:
         licenses: At least one file, as `read_license_file` returns it.
         options: The options file, if there is one.
-        today: Decides between the FEATURE lines of several files.
+        today: The day for which the served lines are chosen.
         publisher: The public key that must have signed all lines; None for any.
         main: The file whose SERVER lines are used, and whose valid FEATURE lines win against
             lines of the same name in the other files.
@@ -218,9 +218,9 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
 def _blame_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
     """Return the findings, changed to name the cause if ``file`` is the raw source of a mail.
 
-    Such a file has ``=3D`` in place of ``=``. Its errors are replaced by one error that says so;
-    without errors it gets a warning. `read_license_file` does this only for errors within one file,
-    but the file may fail only beside other files, or be read with wrong values.
+    Such a file has ``=3D`` in place of ``=``. Its errors are replaced by one error that says so. If
+    it has no errors, it gets a warning, since its values may have been misread. The findings of
+    other files are kept.
     """
     line = find_quoted_printable(file.text)
     if not line:

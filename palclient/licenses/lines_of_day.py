@@ -41,16 +41,24 @@ _OTHER_VERSION = (
 
 
 def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
-    """Return the license with only the lines that are served on a day, and warnings of the rest.
+    """Return the license with only the lines that are served ``today``, and warnings of the rest.
 
-    If several files have a FEATURE line of one name, the best line wins. The criteria are, in
-    order: a server can serve it; it is valid ``today``; it is in the main file, which ``has_main``
-    says is the first; it ends last; it has the higher version; it comes first. Valid lines of other
-    files may be served beside the winner as rival orders, unless the winner is in the main file.
+    If several files have a FEATURE line of one name, the first of these criteria in which the lines
+    differ picks the winner:
 
-    For example, one file has 5 seats until 2030 and its renewal 5 seats until 2031: the renewal
-    wins, and the pool has 5 seats. A line with SUPERSEDE replaces others only from its START on, so
-    a renewal can be installed early.
+    1. A server can serve the line.
+    2. The line is valid ``today``.
+    3. It is in the main file. With ``has_main``, the first of the joined files is the main file.
+    4. It ends later.
+    5. It has the higher version.
+    6. It comes first.
+
+    Valid lines of other files may be served beside the winner as its rivals, unless the winner is
+    in the main file. For example, one file has 5 seats until 2030 and its renewal 5 seats until
+    2031. The renewal wins, and the pool has 5 seats.
+
+    A line with SUPERSEDE replaces others only from its START on, so a renewal can be installed
+    early.
     """
     waiting = set(_find_waiting(joined, today))
     if not (joined.parts or waiting):
@@ -108,14 +116,18 @@ def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -
 
 
 def depends_on_day(joined: LicenseFile) -> bool:
-    """Return whether `choose_lines` may choose other lines of these files on another day."""
+    """Return whether the date may affect which lines of this license a server serves.
+
+    That is so if the license consists of several files, or has a superseded line.
+    """
     return bool(joined.parts) or any(line.superseded_by for line in joined.features)
 
 
 def list_turns(joined: LicenseFile) -> list[date]:
-    """Return the days on which `choose_lines` may choose other lines than on the day before.
+    """Return the days on which a server may begin to serve other lines of this license.
 
-    These are the START days, and the days after the last days, of lines that compete with others.
+    These are the START day, and the day after the last day, of each line that may replace another
+    line or be replaced. Examples are a line with SUPERSEDE, and rival orders.
     """
     packages = Counter(package.name for package in joined.packages)
     lines = [line for line in joined.features if line.attribute("SUPERSEDE") is not None]
@@ -132,8 +144,9 @@ def check_ends(
 ) -> list[Diagnostic]:
     """Return a warning for each served line that has ended, or ends within 30 days.
 
-    A line gets no warning if, on the day after its end, other lines of ``joined`` give as many
-    seats of its version: the customer has then already renewed it.
+    ``joined`` has all lines of the server's files, and ``served`` the lines that are served today.
+    A line gets no warning if the customer has renewed it: on the day after its end, other lines of
+    ``joined`` give as many seats of its version. ``has_main`` is passed to `choose_lines`.
     """
     lines = {line.line: line for line in served.features}
     may_change = depends_on_day(joined)
@@ -192,16 +205,17 @@ def _find_waiting(
 def _apply_supersede(
     joined: LicenseFile, started: list[FeatureLine], today: date
 ) -> tuple[list[FeatureLine], list[FeatureLine]]:
-    """Return the lines with ``superseded_by`` set, and separately the SUPERSEDE lines to drop.
+    """Mark which of the ``started`` license lines are superseded today.
 
-    A line without a date of issue counts as older than all others, so SUPERSEDE replaces it. Yet it
-    may be the newest order, since releases up to 0.3.0 wrote no date. So once a SUPERSEDE line has
-    ended, it no longer replaces an undated line of another file. The ended line must then be
-    dropped from the text, because clients that read the text would still apply it.
+    Returns two lists: the lines with ``superseded_by`` set where it applies, and the expired
+    SUPERSEDE lines that must be deleted from the license text.
 
-    There is one exception. A permanent undated line stays replaced while a valid renewal exists.
-    The customer may have traded it in for the SUPERSEDE line, and would get seats that nobody
-    bought.
+    SUPERSEDE replaces any line without a date of issue. But that line may be a newer order, since
+    releases up to 0.3.0 wrote no date. So an expired SUPERSEDE line no longer replaces an undated
+    line of another file. It is then deleted, or clients that read the text would still apply it.
+
+    A permanent undated line stays replaced while the feature has another valid order. The customer
+    may have traded it for a subscription, and would otherwise get its seats back for free.
     """
     lines = list(mark_superseded(replace(line, superseded_by=None) for line in started))
     superseding = [line for line in lines if list_superseded(line)]
@@ -228,7 +242,10 @@ def _apply_supersede(
 def _group_by_name_and_file(
     joined: LicenseFile, lines: Iterable[FeatureLine]
 ) -> Iterable[dict[int, list[FeatureLine]]]:
-    """Return the counted FEATURE lines of each name, by their file."""
+    """Group the counted FEATURE lines by name, and return one dictionary for each name.
+
+    Each dictionary maps a file, as `LicenseFile.file_of` numbers it, to its lines of that name.
+    """
     by_name: defaultdict[str, dict[int, list[FeatureLine]]] = defaultdict(dict)
     for line in lines:
         if line.kind == "FEATURE" and line.count is not None:
@@ -248,9 +265,11 @@ def _find_losers(
     has_main: bool,
     own_package_first: bool = True,
 ) -> Losers:
-    """Map each FEATURE line that loses against a line of another file to that winning line.
+    """Map each FEATURE line to the line of the same name in another file that wins against it.
 
-    `choose_lines` describes the ranking. Each file competes with its first line of the name.
+    Winning lines are not keys of the result. `choose_lines` describes the ranking, in which each
+    file is judged by its first line of that name. With ``own_package_first``, a line uses a PACKAGE
+    line of its own file before those of other files.
     """
     with_packages = joined if own_package_first else replace(joined, parts=())
 
@@ -273,8 +292,9 @@ def _list_candidates(
 ) -> dict[FeatureLine, list[FeatureLine]]:
     """Map each winning FEATURE line to the losing lines that might be served beside it.
 
-    A losing line qualifies if it is valid today and the first of its name in its file. A winner
-    from the main file is always served alone.
+    ``losers`` maps each losing line to its winner. A losing line qualifies if it is valid today,
+    can be served, and is the first of its name in its file. With ``has_main``, a winner from the
+    first file gets no such lines: the administrator's main file is served alone.
     """
     candidates = defaultdict[FeatureLine, list[FeatureLine]](list)
     for files in _group_by_name_and_file(joined, losers):
@@ -289,9 +309,10 @@ def _list_candidates(
 def _can_block_upgrade(line: FeatureLine, winner: FeatureLine) -> bool:
     """Return whether users of the old version in ``line`` can block the seats of ``winner``.
 
-    ``winner`` is an upgrade to a higher version, and without ``sort=`` its seats are used first,
-    also for the old version. The server normally moves such a user to the old line when the upgrade
-    is needed. It cannot if the lines differ in VENDOR_STRING or DUP_GROUP.
+    ``winner`` is an upgrade of ``line`` to a higher version. Unless ``sort=`` says otherwise, the
+    winner's seats are used first, also by users of the old version. When a user of the new version
+    needs such a seat, the server moves its holder to ``line``. It cannot do that if the two lines
+    differ in VENDOR_STRING or DUP_GROUP.
     """
     is_older = version_key(line.version) < version_key(winner.version)
     is_used_later = line.attribute("sort") == winner.attribute("sort")

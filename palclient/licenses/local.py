@@ -20,7 +20,7 @@ _match_checked_id = re.compile(r"(?i)[0-9a-f]{12}|ANY|DEMO|HOSTNAME=[^*]+").full
 
 
 def find_trial_days(line: FeatureLine) -> int | None:
-    """Return for how many days after its first use a local license lasts, if it says so."""
+    """Return how many days a trial lasts after its first use; None without TRIAL_DAYS."""
     days = line.attribute("TRIAL_DAYS")
     return None if days is None else int(days)
 

@@ -49,11 +49,11 @@ def list_damaged(read: LicenseFile) -> list[int]:
 
 
 def loses_lines(old: LicenseFile, merged: str) -> bool:
-    """Return whether the text ``merged`` lacks a line of ``old`` that is worth a backup.
+    """Return whether replacing the file ``old`` by the text ``merged`` loses a line of value.
 
-    A validly signed local license is not: merging drops it only when it is of no more use. Any
-    other line may be the user's only copy: a license for a server, another vendor's line, or a line
-    that cannot be read.
+    The caller then keeps a backup. A missing local license with a valid signature does not count,
+    since `merge_licenses` drops it only if it can never be used again. Any other missing line
+    counts, such as a license for a server or a line that cannot be read.
     """
     signed = list_signed(old)
     local = {line.line for line in old.features if line.sign in signed and line.count is None}
@@ -77,9 +77,9 @@ def merge_licenses(
 ) -> str | None:
     """Return a text with the signed lines of ``new``, and the local licenses of ``old``.
 
-    An old line is left out if ``is_spent`` says that it can never be used again. The result is None
-    if the lines cannot share a file: each signature also covers the file's SERVER lines, so other
-    SERVER lines would make it invalid.
+    A line of ``old`` is left out if ``is_spent`` says that it can never be used again. The result
+    is None if a signature would not fit in the combined text. That happens if the two files have
+    different SERVER lines, since each signature covers those lines too.
     """
     present, added = list_signed(old), list_signed(new)
     if added <= present:
@@ -108,9 +108,10 @@ def omit_lines(read: LicenseFile, unwanted: Collection[FeatureLine]) -> str:
 
 
 def _select(text: str, is_wanted: Callable[[int], bool]) -> list[str]:
-    """Return a license's comment lines, and all lines of the wanted records.
+    """Return a license's comment lines, and the lines for which ``is_wanted`` returns True.
 
-    ``is_wanted`` gets the number of the line on which a record, such as a FEATURE line, begins.
+    ``is_wanted`` gets the number of the line on which an entry such as FEATURE begins. Its answer
+    also applies to the continuation lines of that entry.
     """
     starts = {each.tokens[0].line for each in _list_records(text)}
     lines, is_in_wanted = [], False
@@ -123,10 +124,10 @@ def _select(text: str, is_wanted: Callable[[int], bool]) -> list[str]:
 
 
 def _extract(read: LicenseFile, numbers: Collection[int], *, has_head: bool = True) -> str:
-    """Return a license's text with only its comments and the records that begin at ``numbers``.
+    """Return a license's text with only its comments and the lines that begin at ``numbers``.
 
-    With ``has_head``, its SERVER and VENDOR lines stay too. So a mail's greeting or a damaged line
-    is left out.
+    With ``has_head``, the SERVER and VENDOR lines stay too. Everything else is left out, such as a
+    mail's greeting or a damaged line.
     """
     wanted = set(numbers)
     if has_head:

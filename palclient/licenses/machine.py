@@ -82,9 +82,10 @@ def machine_ids(network: Path = NETWORK) -> tuple[MachineId, ...]:
     """Return the host IDs of this machine, the best for a license first.
 
     On Linux these are the addresses of all network adapters, whether in use or not. Built-in
-    adapters come before USB adapters, which get unplugged. Bridges, tunnels and other virtual
-    interfaces are left out, except in a container, which has no others: there the interfaces to the
-    outside count. Windows and macOS report all adapters, physical adapters first.
+    adapters come before USB adapters, which get unplugged. Virtual interfaces, such as bridges and
+    tunnels, are left out. A container has only virtual interfaces, so there the interfaces that
+    lead to its host are returned. On Windows and macOS all adapters are returned, physical adapters
+    first.
     """
     if sys.platform != "linux" and network is NETWORK:
         listed = tuple(
@@ -145,7 +146,10 @@ def _rank(path: Path) -> tuple[bool, bool, int]:
 
 
 def _read(path: Path, name: str) -> str:
-    """Return an attribute of an interface; empty if it has none or was just removed."""
+    """Return the text of the file ``name`` in a network interface's folder under ``/sys``.
+
+    The result is empty if the file cannot be read, as when the interface was just removed.
+    """
     try:
         return (path / name).read_text("ascii").strip()
     except (OSError, ValueError):

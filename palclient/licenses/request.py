@@ -29,15 +29,16 @@ _match_ids = re.compile(r"[A-Za-z0-9_.:*#= -]*[A-Za-z0-9*]").fullmatch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:
-    """A license server, as its SERVER line names it. Raises ConfigError for an invalid member.
+    """A license server, as its SERVER line names it. An invalid field raises ConfigError.
 
     Attributes:
         name: The host name or address by which clients reach it.
-        hostid: The host ID of its machine. Here, but not in a request, it may be ``ANY`` or a list,
-            so do not pass a customer's text unchecked.
-        port: None for the first free one of 27000 to 27009.
+        hostid: The host ID of its machine. The constructor also accepts ``ANY`` or several host
+            IDs, which license other machines too. So read a customer's data with `from_request`,
+            which refuses them.
+        port: Its port; None for the first free port of 27000 to 27009.
         key: Its public key in 64 hexadecimal digits. Applications with ``publisher_keys`` accept
-            only servers that have one.
+            only servers that have a key.
     """
 
     name: str
@@ -57,10 +58,12 @@ class Server:
 
     @classmethod
     def from_request(cls, source: Source) -> Server:
-        """Read the file that ``palserver init`` wrote, from its path or its bytes.
+        """Return the server that a license request names, given the file's path or its bytes.
+
+        ``palserver init`` writes that file.
 
         Raises:
-            ConfigError: It cannot be read, is no request, or names more than one machine.
+            ConfigError: The file cannot be read, is no license request, or names several machines.
         """
         path = None if isinstance(source, bytes) else str(source)
         members = _read_members(source, path)

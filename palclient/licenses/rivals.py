@@ -26,12 +26,12 @@ def admit_rivals(
 ) -> Iterator[FeatureLine]:
     """Yield the losing FEATURE lines that are served beside the winning line of their name.
 
-    ``candidates`` maps each winning line to its losing lines. They are left out if the winner
-    already allows all that they allow.
+    ``candidates`` maps each winning line to its losing lines. None of a winner's losing lines is
+    yielded if they allow no checkout that the winner does not allow, as after a plain renewal.
 
-    A line is also left out if another key has signed it or its package. An application refuses a
-    whole feature if one of its lines has a key that the application does not know, so that line
-    could lock out the winner's users.
+    A losing line is also left out if it, or its PACKAGE line, is signed with another key than the
+    winner. An application refuses a whole feature if it does not know the key of one of its lines.
+    So such a line could lock out the winner's users.
     """
     keys = defaultdict[str, set[str]](set)
     for feature, key in find_signers(served):
@@ -90,9 +90,9 @@ def _signer(line: FeatureLine | PackageLine) -> str:
 
 
 def find_rivalries(served: LicenseFile) -> dict[int, str]:
-    """Map the line number of each FEATURE line that competes as a rival order to its feature.
+    """Map the line number of each winner and each rival among rival orders to its feature's name.
 
-    That includes the winning line of each such feature.
+    Features that have no rival orders are not in the result.
     """
     rivals = {line.line: line.name for line in served.features if line.line in served.rivals}
     names = set(rivals.values())
@@ -106,8 +106,9 @@ def find_rivalries(served: LicenseFile) -> dict[int, str]:
 def count_licensed(served: LicenseFile, counts: Callable[[Entitlement], bool]) -> Counter[str]:
     """Return for each feature how many seats can be in use at a time.
 
-    Only the entitlements for which ``counts`` returns True give seats. Seats normally add up, but
-    rival orders together give at most the count of the largest of them.
+    The function ``counts`` selects the license lines whose seats are counted, for example the lines
+    that are valid today. Seats normally add up. But rival orders of 10 and of 2 seats give 10, the
+    count of the largest.
     """
     rivalries = find_rivalries(served)
     seats = Counter[str]()

@@ -1,4 +1,4 @@
-"""Find the license files and the options file of a server on its disk. All calls block."""
+"""Find and read the license files and the options file of a server. All functions block."""
 
 from __future__ import annotations
 
@@ -73,7 +73,11 @@ def _check_total_size(named: Mapping[str, list[str] | None]) -> None:
 def find_passed_over(
     paths: Iterable[str | os.PathLike[str]], licenses: Sequence[LicenseFile]
 ) -> list[Finding]:
-    """Warn of each file that would be read if its name did not end in ``.txt``."""
+    """Return a warning for each license file that is ignored because its name ends in ``.txt``.
+
+    An example is ``acme.lic.txt`` in a folder that ``paths`` names. ``licenses`` are the files that
+    were read, which get no warning.
+    """
     read = {Path(each.path or "").absolute() for each in licenses}
     hidden = dict.fromkeys(each for path in paths for each in _list_hidden_txt(os.fspath(path)))
     what = "This file is not read, because its name ends in .txt."
@@ -95,9 +99,10 @@ def _list_hidden_txt(path: str) -> list[str]:
 def find_main(
     paths: Sequence[str | os.PathLike[str]], licenses: Sequence[LicenseFile]
 ) -> LicenseFile | None:
-    """Return the main license: the last of ``paths``, if that file has SERVER and FEATURE lines.
+    """Return the server's main license file, whose lines win against those of its other files.
 
-    Its lines take precedence over the lines of the other files. The result is None for a folder.
+    That is the file at the last of ``paths``, picked from the parsed ``licenses``. The result is
+    None if that path is a folder, or if the file lacks SERVER or FEATURE lines.
     """
     last = Path(paths[-1]).absolute()
     whole = (each for each in licenses if each.servers and each.features)
@@ -129,7 +134,7 @@ def find_options(licenses: Sequence[LicenseFile]) -> str | None:
     ``acme.opt`` beside the license file, if that exists.
 
     Raises:
-        LicenseFileError: There are several.
+        LicenseFileError: The VENDOR lines lead to more than one options file.
     """
     named, usual = list_options(licenses)
     paths = sorted({*named, *filter(os.path.exists, usual)})
@@ -144,8 +149,8 @@ def find_options(licenses: Sequence[LicenseFile]) -> str | None:
 def list_options(licenses: Sequence[LicenseFile]) -> tuple[list[str], list[str]]:
     """Return two lists of paths: the options files that VENDOR lines name, and the defaults.
 
-    A vendor whose line names no file has the default VENDOR.opt beside the license, which need not
-    exist.
+    If the line ``VENDOR acme`` names no options file, its default is ``acme.opt`` beside the
+    license file. A default is listed even if no such file exists.
     """
     lines = [(Path(file.path or "").parent, each) for file in licenses for each in file.vendors]
     named = [str(folder / each.options) for folder, each in lines if each.options]

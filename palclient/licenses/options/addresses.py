@@ -1,8 +1,9 @@
-"""Compare the IPv6 addresses of an options file by their groups, however they are written.
+"""Write IPv6 addresses and patterns in full, so that an options file's rules can match them.
 
-An IPv6 address has eight groups. Its short form leaves out leading zeros, and has ``::`` for a run
-of groups that are zero. So the text ``fd12:0:0:*`` does not match the text ``fd12::9``, although
-that address begins with these groups. Therefore both are first written with all their groups.
+An IPv6 address has eight groups of digits. Its short form leaves out leading zeros, and has ``::``
+for a run of groups that are zero. So the pattern ``fd12:0:0:*`` does not match the text
+``fd12::9``, although that address begins with these groups. It does match the full form,
+``fd12:0:0:0:0:0:0:9``.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ _is_group = re.compile(r"[0-9A-Fa-f*]{1,4}").fullmatch
 
 
 def spell_address(address: str) -> tuple[str, ...]:
-    """Return the forms of a client's IPv6 address that a pattern may match; other text as it is.
+    """Return an IPv6 address in short form, and in full with and without leading zeros.
+
+    Text that is not an IPv6 address gives only one form.
 
     >>> spell_address("fd12::9")
     ('fd12::9', 'fd12:0000:0000:0000:0000:0000:0000:0009', 'fd12:0:0:0:0:0:0:9')
@@ -32,14 +35,15 @@ def spell_address(address: str) -> tuple[str, ...]:
 
 
 def spell_pattern(pattern: str) -> list[str]:
-    """Return a name of a rule as it is, and then, for an IPv6 pattern, its forms without ``::``.
+    """Return ``pattern`` and, if it is an IPv6 address with ``*``, its forms without ``::``.
 
-    A client matches the pattern if one of these matches a form from `spell_address`. Each form
-    comes without and with leading zeros, since a group such as ``0a*`` matches only with them.
+    A client matches the pattern if one of these forms matches a form from `spell_address`. Each
+    form is returned without and with leading zeros, since a group such as ``0a*`` needs them to
+    match.
 
-    A ``*`` can stand for several groups, so ``::`` may be any run of zeros that leaves room for the
-    written groups. As in the short form, the run has at least two groups, unless seven are written.
-    Otherwise ``2001:db8::*`` would also match the next subnet, ``2001:db8:0:1::``.
+    A ``*`` can stand for several groups, so it is not known how many zero groups ``::`` stands for.
+    There is a form for each possible number from two on, or for one if seven groups are written.
+    With a single zero group, ``2001:db8::*`` would also match the next subnet, ``2001:db8:0:1::``.
 
     >>> spell_pattern("1:02:3:4::*")[1::2]
     ['1:2:3:4:0:0:*', '1:2:3:4:0:0:0:*']
@@ -57,7 +61,10 @@ def spell_pattern(pattern: str) -> list[str]:
 
 
 def _join(groups: list[str], *, digits: int) -> str:
-    """Join groups by colons. Each group without ``*`` is padded with zeros to ``digits``."""
+    """Join the groups of an IPv6 address by colons, each padded with zeros to ``digits`` digits.
+
+    A group with ``*`` is not padded.
+    """
     return ":".join(each if "*" in each else f"{int(each, 16):0{digits}x}" for each in groups)
 
 

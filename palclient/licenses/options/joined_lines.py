@@ -1,8 +1,8 @@
-"""Find the lines of an options file that have swallowed the lines after them.
+"""Find the lines of an options file that contain further options, because line ends were lost.
 
-A mail program or a web form may drop the line ends of a file. Most lines then have an error. But a
-comment takes any text, and a GROUP line takes any words as members, so the options after them end
-without an error.
+A mail program or a web form may drop the line ends of a file. For most lines the parser then
+reports an error. But a comment takes any text, and a GROUP line takes any words as members. Options
+that are joined to such a line would be ignored without any message.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _NUMBER = r"[0-9]{1,10}[^\s,#]{0,8}?"
 
 
 class _Option(NamedTuple):
-    """A complete option that was found inside a line of the file.
+    """An option with its arguments, such as ``MAX 2 DRAW USER ann``, found anywhere in a line.
 
-    ``before`` is the text between it and the previous option, or the start of the line.
+    ``before`` is the text between this option and the previous option, or the start of the line.
     """
 
     keyword: str
@@ -34,12 +34,12 @@ class _Option(NamedTuple):
 
 
 class JoinedLines:
-    """Finds the lines of an options file that have further options in them, as line ends were lost.
+    """Finds lines of an options file to which further options were joined by lost line ends.
 
     Args:
-        forms: The names of the arguments of each keyword, such as ``FEATURE SECONDS``.
-        types: The words that the argument TYPE can be.
-        numbers: The names of the arguments that are numbers.
+        forms: Maps each keyword to the names of its arguments, as LINGER to ``FEATURE SECONDS``.
+        types: The words that the argument TYPE can be, such as USER and HOST.
+        numbers: The names of the arguments that are numbers, such as SECONDS.
     """
 
     def __init__(
@@ -55,7 +55,10 @@ class JoinedLines:
         self._end = rf"(?=[\s;]*+(?:#|\Z|{keyword}))"
 
     def find(self, text: str) -> Iterator[Token]:
-        """Yield the first swallowed option of each line that has lost its line ends."""
+        """Yield the keyword of the first option that is joined to each comment or GROUP line.
+
+        Such an option has lost the line end before it, so it is not in force.
+        """
         lines = split_lines(text)
         is_alone = sum(bool(line.strip()) for line in lines) == 1
         for number, line in enumerate(lines, start=1):
@@ -65,7 +68,11 @@ class JoinedLines:
                     yield Token(text=lost.keyword, line=number, column=lost.column)
 
     def _list_options(self, line: str) -> Iterator[_Option]:
-        """Yield the options that end at another option, at a ``#`` or at the end of the line."""
+        """Yield each complete option, such as ``MAX 2 DRAW USER ann``, anywhere in ``line``.
+
+        An option counts only if another option, a ``#`` or the end of the line follows it.
+        Otherwise it is probably part of a sentence in a comment.
+        """
         position = last_end = 0
         while found := self._search_keyword(line, position):
             keyword, position = found[0], found.end()
@@ -82,7 +89,10 @@ class JoinedLines:
                 position = in_sentence.end()
 
     def _write_pattern(self, keyword: str) -> str:
-        """Return a regular expression for the arguments of an option; of a group, for its name."""
+        """Return a regular expression for the arguments that follow an option's ``keyword``.
+
+        For GROUP and HOST_GROUP it matches only the group's name, and not the members.
+        """
         names = self._forms[keyword].partition(" [")[0].split()
         return "".join(
             r"\s++" + (f"(?i:{name})" if "|" in name else self._patterns.get(name, _WORD))
@@ -92,12 +102,12 @@ class JoinedLines:
 
 
 def _find_swallowed(options: Sequence[_Option], *, is_alone: bool) -> _Option | None:
-    """Return the first option that stands inside a line only since a line end was lost, or None.
+    """Return the first of one line's ``options`` that seems to have lost its line end, or None.
 
-    An option directly after ``#`` is commented out on purpose. One option after other words may be
-    a remark, as in ``# Until June we had MAX 2 DRAW USER ann``. So a line counts only if it has two
-    options in a row, or two options after other words, or if it is the only line of the file
-    (``is_alone``).
+    An option directly after ``#`` is commented out on purpose. A single option after other words
+    may be a remark, as in ``# Until June we had MAX 2 DRAW USER ann``. So an option is returned
+    only if it follows another option, if a second option like it follows, or if the file has no
+    other line (``is_alone``).
     """
     if all(each.keyword in GROUP_TYPES for each in options):
         return None

@@ -36,9 +36,10 @@ def full_display(display: str, host: str) -> str:
 
 
 class _Names:
-    """An index from the names in an options file to the rules' targets that list them.
+    """An index that finds which targets of an options file's rules match a client's name.
 
-    A name may be a pattern, in which ``*`` matches any text.
+    A target is a type and a name, such as ``("GROUP", "staff")``. It is filed under each name that
+    it stands for, such as the group's members. In such a name, ``*`` matches any text.
     """
 
     def __init__(self) -> None:

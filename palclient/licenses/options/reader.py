@@ -88,7 +88,10 @@ _match_qualified = re.compile(r"([^=\s]+)(?:\s+|:)(\w+)=(.*)", re.DOTALL).fullma
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OptionGroup:
-    """The members of all GROUP (users) or HOST_GROUP (hosts) lines with one name, in order."""
+    """A GROUP of users or a HOST_GROUP of hosts in an options file.
+
+    If several lines define the same group, ``members`` has the members of all, in order.
+    """
 
     kind: str
     name: str
@@ -125,10 +128,10 @@ class OptionRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OtherOption:
-    """The keyword and the arguments, as text, of an option that is not in `OptionsFile.rules`.
+    """A line of an options file that is kept as text: its keyword and its arguments.
 
-    Examples are NOLOG and TIMEOUT. `OptionsFile.enforced_rules` includes the few that servers
-    enforce.
+    Examples are NOLOG and TIMEOUT. Servers ignore most of these options. MAX_OVERDRAFT, TIMEOUT and
+    TIMEOUTALL are enforced, and so are also in `OptionsFile.enforced_rules`.
     """
 
     keyword: str
@@ -165,7 +168,7 @@ class OptionsFile:
         return (*self.rules, *more)
 
     def members(self, kind: str, name: str) -> tuple[str, ...]:
-        """Return the members of a GROUP or HOST_GROUP (``kind``), none if it does not exist."""
+        """Return the members of the GROUP or HOST_GROUP (``kind``) ``name``; empty if undefined."""
         return next(
             (one.members for one in self.groups if (one.kind, one.name) == (kind, name)), ()
         )
@@ -190,13 +193,17 @@ class OptionsFile:
         return bool(make_matcher(self, targets).find(client | {"project": project}))
 
     def explain(self, problem: Diagnostic) -> str:
-        """Return a problem with its position, its line and a caret, and the advice."""
+        """Return a problem as text: its position, the faulty line with a caret, and advice."""
         name = self.path or "options file"
         return format_diagnostic(problem, name=name, lines=split_lines(self.text))
 
 
 def make_matcher(options: OptionsFile, targets: Iterable[Target]) -> NameMatcher:
-    """Return a `NameMatcher` for these ``targets``, with the groups and settings of the file."""
+    """Return a `NameMatcher` that finds which of the ``targets`` match a client.
+
+    A target is a type and a name, such as ``("GROUP", "staff")``. The members of groups, and the
+    settings for comparing names, come from ``options``.
+    """
     groups = {(each.kind, each.name): each.members for each in reversed(options.groups)}
     matching = [each.arguments[0] for each in options.others if each.keyword == "FQDN_MATCHING"]
     return NameMatcher(
@@ -267,9 +274,10 @@ def read_options_file(source: Source) -> OptionsFile:
 
 
 def is_options_text(text: str) -> bool:
-    """Return whether a file's first non-comment line starts with an option keyword.
+    """Return whether a text looks like an options file, judged by its first keyword.
 
-    A file of nothing but comments counts if it has lost its line ends.
+    Comments are skipped. A text that has only comments counts if options have been joined to a
+    comment by lost line ends.
     """
     first = re.search(r"^\s*(\w+)", text, re.MULTILINE)
     return first[1].upper() in _FORMS if first else any(_make_joined_lines().find(text))
@@ -281,10 +289,11 @@ def _make_joined_lines() -> JoinedLines:
 
 
 def _lists_members(keyword: str, line: str) -> bool:
-    """Whether a line that continues a GROUP line lists more members, or is an option of its own.
+    """Return True if ``line`` lists more members of a group, and False if it is a new option.
 
-    It is asked for a line that follows a backslash and begins with a keyword. ``max bob`` lists two
-    users, but ``max 2 DRAW USER bob`` is an option after a stray backslash.
+    ``line`` follows a backslash, and its first word looks like a keyword. ``keyword`` is the
+    keyword of the line before. After a GROUP line, ``max bob`` lists two users, but ``max 2 DRAW
+    USER bob`` is an option after a stray backslash.
     """
     first, *rest = words = line.split()
     if keyword not in GROUP_TYPES or (rest and first.isupper()):
@@ -339,7 +348,11 @@ def _show_form(keyword: str) -> str:
 
 
 def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
-    """Return the arguments of a line by their names in `_FORMS`, or None if one is invalid."""
+    """Return the arguments of an options line by name, such as COUNT and FEATURE.
+
+    `_FORMS` has the names for each keyword. If the line is invalid, an error is logged and the
+    result is None.
+    """
     keyword, tokens, first = record.keyword, record.rest, record.tokens[0]
     if keyword not in _FORMS:
         advice = "" if log.is_full else suggest(first.upper, _FORMS, _NO_EFFECT)
@@ -506,7 +519,8 @@ def check_options(
 ) -> tuple[Diagnostic, ...]:
     """Warn of options for unlicensed features, and of reservations that exceed the seats.
 
-    Superseded lines, and those that have expired before ``today``, bring no seats.
+    The seats of superseded license lines are not counted. If ``today`` is given, neither are the
+    seats of lines that have expired by then.
     """
     log = DiagnosticLog()
     seats = count_licensed(license_file, lambda each: not (today and each.line.is_expired(today)))

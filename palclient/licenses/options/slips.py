@@ -24,7 +24,12 @@ _is_ipv4_pattern = re.compile(rf"(?=.*\*){_NUMBER}(?:\.{_NUMBER}){{0,3}}").fullm
 def check_name(
     kind: str, token: Token, groups: Container[Target], log: DiagnosticLog, *, is_utf8: bool
 ) -> None:
-    """Log a warning with the cause if a USER, HOST, DISPLAY or INTERNET name matches nobody."""
+    """Log a warning if the name in ``token`` is written so that it will match no client.
+
+    ``kind`` is USER, HOST, DISPLAY or INTERNET. ``groups`` has the file's groups, to warn of ``USER
+    staff`` where ``GROUP staff`` is meant. Unless ``is_utf8`` says that the file is Unicode, a name
+    that is not ASCII gets a warning too.
+    """
     name, shown = token.text, clip(token.text)
     group = {"USER": "GROUP", "HOST": "HOST_GROUP"}.get(kind, "")
     if not name.isascii() and not is_utf8:
