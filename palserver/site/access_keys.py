@@ -33,7 +33,9 @@ _STRAY = {
 
 
 def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
-    """Return the digest of each key in a file, and warnings of lines that hardly are keys.
+    """Return the digest of each access key in a file, and warnings about suspicious lines.
+
+    A line is suspicious if it looks like a heading, a comment or a list. It still counts as a key.
 
     Both are empty if ``path`` is None. Blocks. Raises ConfigError.
     """

@@ -88,7 +88,7 @@ class Served:
 
     @classmethod
     def of(cls, files: Files) -> Served:
-        """Return what these files serve."""
+        """Return the summary of a server's ``files``: their seats, rules, keys and certificates."""
         lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
         )
@@ -143,7 +143,7 @@ class Served:
         )
 
     def valid(self, feature: str, wall_s: float) -> list[Seats]:
-        """Return the lines of a feature that are valid now."""
+        """Return the license lines of a feature that are valid at the time ``wall_s``."""
         return [
             each for each in self.pools.get(feature, ()) if each.from_s <= wall_s < each.until_s
         ]
@@ -210,7 +210,10 @@ def all_held(served: Served) -> list[Held]:
 
 
 def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> Comparison:
-    """Say what changes if ``new`` takes the place of ``old`` while these seats are ``held``."""
+    """Return what changes, and who loses seats, if a server's ``new`` files replace the ``old``.
+
+    ``held`` are the present checkouts of each feature and version.
+    """
     problems = [
         *_problems_for_holders(old, new, held, wall_s),
         *_problems_for_all(old, new, wall_s),
@@ -235,7 +238,7 @@ def compare(old: Served, new: Served, held: Collection[Held], wall_s: float) -> 
 
 
 def list_shrunk(old: Served, new: Served, wall_s: float) -> list[str]:
-    """Return the features of which ``new`` has fewer valid seats."""
+    """Return the features that have fewer valid seats in the ``new`` files than in the ``old``."""
     return [name for name in old.pools if new.count(name, wall_s) < old.count(name, wall_s)]
 
 
@@ -280,7 +283,7 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
 
 
 def _machine(served: Served, subject: str) -> tuple[str | None, ...]:
-    """Return the host ID and the key of the SERVER line that is named like ``SERVER 2``."""
+    """Return the host ID and key of one SERVER line; ``subject`` is, for example, "SERVER 2"."""
     lines = (served.terms or {}).get(subject, ())
     return tuple(line.get(term) for line in lines for term in ("hostid", "key"))
 

@@ -12,7 +12,9 @@ from palserver.site.loaded_files import Files
 
 
 def fingerprint(*known: Files) -> object:
-    """Return a value that changes when a file behind ``known`` is edited, added or removed.
+    """Return a value that changes when one of a server's files is edited, added or removed.
+
+    ``known`` says which files and license folders to look at.
 
     It is made of the files' paths, sizes and times. Blocks, but reads no file's content.
     """

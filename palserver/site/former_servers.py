@@ -113,7 +113,7 @@ def _is_self_or_partner(own: Status, other: Status) -> bool:
 
 
 def _count_common(own: Status, other: Status) -> int:
-    """Count the servers that both licenses name."""
+    """Count the servers that are named both in this server's license and in the other's."""
     counts = [
         sum(is_among(name, b.triad) for name in a.triad) for a, b in ((own, other), (other, own))
     ]
@@ -156,9 +156,10 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
 
 
 def _goes_first(one: Status, other: Status) -> bool:
-    """Whether ``one`` may serve, if two servers each have the other as a former server.
+    """Whether the server ``one`` may serve, while ``other`` must hold back.
 
-    A triad goes before a single server. Otherwise the alphabetical order of the names decides.
+    This breaks the tie if each has the other as a former server. A triad wins against a single
+    server. Otherwise the alphabetical order of the names decides.
     """
     return (len(one.triad) == 1, sorted(one.triad)) < (len(other.triad) == 1, sorted(other.triad))
 
@@ -179,7 +180,10 @@ class Hold:
         self._is_free = False
 
     def update(self, others: Others, now: float) -> None:
-        """Set ``waits_for`` by the latest answers of the former servers."""
+        """Decide from the former servers' latest answers whether this server must hold back.
+
+        ``waits_for`` is set to the servers for which it holds back.
+        """
         if others.serving:
             self._served_at = now
             self.waits_for = others.serving
@@ -192,5 +196,5 @@ class Hold:
         self._is_free = not self.waits_for
 
     def keep_only(self, former: Collection[str]) -> None:
-        """Stop waiting for each server whose address is not in ``former`` any more."""
+        """Stop holding back for any server whose address is not among the ``former`` servers."""
         self.waits_for = [each for each in self.waits_for if each.address in former]

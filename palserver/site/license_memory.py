@@ -41,7 +41,10 @@ def find_served(settings: Settings) -> list[Path]:
 
 
 def read_served(folder: Path) -> set[str]:
-    """Return the stored paths; none if the file is missing or damaged."""
+    """Return the paths of the license files that were last in force, from the state folder.
+
+    The set is empty if ``licenses.json`` is missing or damaged.
+    """
     with suppress(OSError, ValueError, LookupError, TypeError):
         return set(read_json(folder / NAME)["licenses"])
     return set()

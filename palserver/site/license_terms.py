@@ -34,7 +34,9 @@ COMPARED_LIMIT = 20
 
 
 def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:
-    """Return the keywords and values of all license lines, by feature or such as ``SERVER 1``.
+    """Return the keywords and values of each license line, grouped by the line's subject.
+
+    A subject is the name of a feature, or a label such as ``SERVER 1``.
 
     Lines that are not served today are included, such as a renewal that has not started.
     """

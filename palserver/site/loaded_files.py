@@ -172,9 +172,10 @@ class Files:
                 yield Alert(kind="options", text=_NOBODY)
 
     def has_lines_of(self, other: Files) -> bool:
-        """Whether both serve the same license lines, so that a server need not be reconfigured.
+        """Whether these files and ``other`` give the same license lines to serve.
 
-        This includes the text that clients get, and the lines that the servers of a triad compare.
+        If so, the server need not be reconfigured. The license text for clients must be equal too,
+        and so must the lines that the servers of a triad compare with each other.
         """
         return self is other or (
             self.license.text == other.license.text
@@ -248,7 +249,7 @@ def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
 
 
 def public_cause(error: PalError, settings: Settings) -> str:
-    """Return the first line of an error without folders, so that clients may see it."""
+    """Return the first line of an error's message, with paths cut to file names for clients."""
     return without_folders(error.message.partition("\n")[0], settings, getattr(error, "path", None))
 
 

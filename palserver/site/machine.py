@@ -204,7 +204,9 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
 
 
 def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
-    """Test that the next start could listen, and return its warnings. Raises ConfigError.
+    """Test whether the server could listen after a restart, and return warnings about that.
+
+    Raises ConfigError if it could not.
 
     ``wanted`` is the value of ``--listen``. The port is tried unless it is ``own_port``, which the
     running server still has.

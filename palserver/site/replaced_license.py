@@ -42,7 +42,11 @@ def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> Lic
 
 
 def _fit(file: LicenseFile) -> tuple[bool, bool]:
-    """Return whether the file accepts this machine's key, and whether it names one of its hosts."""
+    """Return two signs that a license file is meant for this machine.
+
+    The first is that its SERVER line has the key of ``server.pem``, or that there is no key to
+    compare. The second is that the line has this machine's host ID, or ``ANY`` and its host name.
+    """
     hostids = own_hostids(file)
     lines = [each for each in file.servers if is_hostid_of(each.hostid, hostids)]
     has_key = True

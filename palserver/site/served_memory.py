@@ -64,10 +64,11 @@ class ServedMemory:
     def alerts(
         self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
     ) -> list[Alert]:
-        """Return the warnings about the ``served`` files, compared with the files before them.
+        """Return warnings about what the present files have broken, compared with earlier files.
 
-        ``change`` has the files of the last run, if `note` has not stored that change yet. Every
-        client can read the warnings, so they name neither holders nor folders.
+        ``served`` sums up the present files. ``change`` sums up the files that they have just
+        replaced, if `note` has not stored those yet. Every client can read the warnings, so they
+        name neither holders nor folders.
         """
         texts = [
             f"{without_folders(text, settings)} {CONFIRM}"
@@ -77,10 +78,10 @@ class ServedMemory:
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
     def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
-        """Store that ``served`` is in force. A failed write is ignored.
+        """Write to ``served.json`` what the server now serves, and how clients ``use`` it.
 
-        If it has just replaced other files, ``change`` has those. They are kept for as long as the
-        comparison with them gives a warning.
+        ``change`` sums up the files that were just replaced, if any. That summary stays in the file
+        for as long as comparing it with ``served`` gives a warning. A failed write is ignored.
         """
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
@@ -97,7 +98,11 @@ class ServedMemory:
                 self._stored = text
 
     def _with(self, change: Earlier | None, served: Served, wall_s: float) -> list[Earlier]:
-        """Return the earlier files to compare with: ``unconfirmed``, and ``change`` if given."""
+        """Return the summaries of earlier files with which the ``served`` files are compared.
+
+        These are the earlier files that still cause a warning, and the files just replaced
+        (``change``).
+        """
         if change is None:
             return self.unconfirmed
         recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNED_S]

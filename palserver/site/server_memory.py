@@ -32,7 +32,7 @@ OWN_LIMIT = 5
 
 
 class Line(NamedTuple):
-    """What tells the server of one SERVER line from other servers.
+    """The address and identity of a server, as its SERVER line gives them.
 
     Attributes:
         address: Its ``port@host``, in lower case.
@@ -71,10 +71,10 @@ class ServerMemory:
     term: int = 0
 
     def with_lines(self, lines: Sequence[Line], wall_s: float) -> ServerMemory:
-        """Return the memory after a start or a reread with these SERVER lines.
+        """Return this record of servers, updated for a start or reread with these SERVER lines.
 
-        The first of ``lines`` is this server's own. Servers that the earlier lines named and these
-        lines do not become former servers.
+        The first of ``lines`` is this server's own. A server becomes a former server if it was in
+        the earlier lines and is missing from ``lines``.
         """
         if [*lines] == [*self.lines]:
             return self
@@ -99,14 +99,15 @@ class ServerMemory:
         )
 
     def without(self, addresses: Collection[str]) -> ServerMemory:
-        """Return the memory without these former servers."""
+        """Return a copy of this record that lacks the former servers at ``addresses``."""
         former = {name: at_s for name, at_s in self.former.items() if name not in addresses}
         return replace(self, former=former)
 
     def after_asking(self, seen: Collection[str], wall_s: float) -> ServerMemory:
-        """Note which former servers were ``seen``, and forget others after `FORGET_S`.
+        """Return this record, updated after the former servers were asked for their status.
 
-        A time is noted at most once a day, so that the file is not written after each question.
+        ``seen`` has the addresses that answered. Their time of last contact is updated at most once
+        a day, to save writes. A server that has not been seen for 400 days is dropped.
         """
         former = {
             name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s
@@ -122,7 +123,10 @@ def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
 
 
 def read_memory(folder: Path) -> ServerMemory:
-    """Return what a state folder remembers; nothing if the file is missing or damaged. Blocks."""
+    """Read a state folder's record of its present and former servers. Blocks.
+
+    The record is empty if ``servers.json`` is missing or damaged.
+    """
     try:
         stored = read_json(folder / NAME)
         return ServerMemory(
@@ -138,6 +142,9 @@ def read_memory(folder: Path) -> ServerMemory:
 
 
 def write_memory(folder: Path, memory: ServerMemory) -> None:
-    """Store the memory in a state folder. A failed write is ignored. Blocks."""
+    """Write the record of present and former servers to ``servers.json`` in a state folder.
+
+    A failed write is ignored. Blocks.
+    """
     with suppress(OSError):
         write_json(folder / NAME, {"version": VERSION, **asdict(memory)})

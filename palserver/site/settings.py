@@ -149,7 +149,7 @@ def with_reread(running: Settings, wanted: Settings) -> Settings:
 
 
 def differences(old: Settings, new: Settings) -> dict[str, str]:
-    """Return the keys whose values differ, each with a text like "from 30 to 45"."""
+    """Return each setting that differs, by its name, with a text like "from 30 to 45"."""
     before, after = old.values(), new.values()
     return {
         name.replace("_", "-"): f"from {show_value(before[name])} to {show_value(after[name])}"

@@ -84,7 +84,10 @@ def read_status(address: str, reply: Mapping[str, Any]) -> Status:
 
 
 def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:
-    """Return the features whose license has not ended, by a server's metrics; None if not told."""
+    """Return the features whose license has not ended, from the text of a server's metrics.
+
+    The result is None if the metrics have no end dates.
+    """
     for family in text_string_to_metric_families(metrics):
         if family.name == "palserver_license_expiry_timestamp_seconds":
             return {each.labels["feature"] for each in family.samples if each.value > wall_s}
@@ -92,7 +95,9 @@ def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:
 
 
 async def get_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL, Any]:
-    """Return the URL that has answered, and its status reply. Raises one of `NO_ANSWER`.
+    """Ask a server for its status, and return the URL that has answered and the JSON reply.
+
+    Raises one of the exceptions in `NO_ANSWER` if no license server answers.
 
     Both HTTP and HTTPS are tried; ``has_tls`` says which comes first.
     """
@@ -105,7 +110,10 @@ async def get_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL,
 
 
 async def get(url: httpx.URL, path: str) -> bytearray:
-    """Return the body of a successful reply. Raises one of `NO_ANSWER`."""
+    """GET ``path`` from the server at ``url``, without checking its certificate.
+
+    Returns the body of the reply. Any failure raises one of the exceptions in `NO_ANSWER`.
+    """
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False
     tls.verify_mode = ssl.CERT_NONE

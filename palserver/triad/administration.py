@@ -78,7 +78,10 @@ class TriadAdministration(Administration):
         await spread_password(self._node, self._relay)
 
     async def follow_keys(self) -> None:
-        """Restart this machine's etcd member when a reread changes the keys, until cancelled."""
+        """Restart this machine's etcd member whenever a reread changes the servers' public keys.
+
+        etcd reads the keys that it trusts only at its start. This runs until it is cancelled.
+        """
         if self._member and self._node.files.etcd_keys:
             await follow_keys(
                 self._node, self._member, lambda: self._rereads > 0 or self._relay.is_answering
@@ -110,9 +113,9 @@ class TriadAdministration(Administration):
     def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
         """Yield a warning for each former master whose events since ``since_us`` are lost.
 
-        They are lost if no running server has that master's usage history, since its state folder
-        is then gone. But a server may have lost only its history. So ``first_us`` has the time of
-        each server's oldest event, and a server with events from its time as master is not named.
+        A master's events count as lost if no running server has its usage history, since its state
+        folder is then probably gone. ``first_us`` has the time of the oldest event of each server,
+        by name. A server that still has events from its time as master gets no warning.
         """
         roster = self._node.store.roster
         lost = dict[str, float]()

@@ -31,8 +31,9 @@ def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[st
 def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
     """Return why a new triad elects no master yet; empty if it waits for no server.
 
-    It waits for an absent server that has granted seats before. The text names that server, and the
-    address that has said so. ``names`` has the ``port@host`` of each server id.
+    A new triad waits for an absent server whose status reply has shown that it granted seats
+    before. The text names that server, and the URL from which the reply came. ``names`` has the
+    ``port@host`` of each server id.
     """
     if not roster.awaited:
         return ""

@@ -75,15 +75,15 @@ def safe_ttl_s(license_file: LicenseFile) -> float:
 
 
 def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
-    """Return the settings with the default ttl if they have none. It outlasts a failover."""
+    """Return the settings with a ttl: their own, or else a default that outlasts a failover."""
     return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, safe_ttl_s(license_file)))
 
 
 def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
-    """Return the ttl that goes into the digest by which the servers compare their settings.
+    """Return the ttl that this server reports when the three servers compare their settings.
 
-    Without a ttl in the settings, this is the default of release 0.2. With today's default, old and
-    new servers would warn during an upgrade that their files differ.
+    It is the ttl of the settings, or else the default ttl of release 0.2. The present default can
+    differ from that, and would cause a false warning while old and new releases run together.
     """
     default_s = math.ceil(timing.smallest_ttl_s(lease_s(license_file) + 3.5))
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))

@@ -110,9 +110,10 @@ class Election:
             self._repair.cancel()
 
     def update_term(self, roster: Roster) -> None:
-        """Take note of what was just read from etcd, and stop serving if this server must.
+        """Store the ``roster`` that was just read from etcd, and stop being master if necessary.
 
-        A master that may go on gets the new end of its etcd lease.
+        A master stops, for example, if it has lost the master key or the quorum. ``valid_until`` is
+        set to the time until which this server's etcd lease now lasts.
         """
         self.roster = roster
         self.valid_until = self.session.valid_until
@@ -229,7 +230,10 @@ class Election:
         return not roster.absent or (absent_servers.has_asked and waited_s >= THIRD_FIRST_S)
 
     async def _run_for_master(self) -> None:
-        """Try to take the master key. Then serve, or first restore etcd's seats from the copy."""
+        """Try to take the master key, and begin to serve if that succeeds.
+
+        If etcd has lost seats, the server instead starts to write its local copy back to etcd.
+        """
         session = self.session
         replica = self.replica
         own = self.roster.own
@@ -275,9 +279,11 @@ class Election:
             self._begin_term(is_read_only=False)
 
     def _begin_term(self, *, is_read_only: bool) -> None:
-        """Make this server master: give the caller of `next_term` the term and a copy of the table.
+        """Make this server master, after it has got the master key.
 
-        Nothing happens if this server's etcd lease may have ended meanwhile.
+        The future from `next_term` gets the new term, with a copy of the seat table. With
+        ``is_read_only``, the master only renews held seats, because etcd is out of space. Nothing
+        happens if this server's etcd lease may have ended meanwhile.
         """
         stored = self.replica.stored
         number = self.replica.lineage.last_write.term

@@ -168,7 +168,7 @@ class Etcd:
         return {**self.keys(key), "target": "VALUE", "value": _text(value)}
 
     def entries(self, answer: Json) -> dict[str, Entry]:
-        """Return what a range request or a transaction has read, by key."""
+        """Return the entries that etcd's ``answer`` to a read or a transaction contains, by key."""
         ranges = [each.get("response_range", {}) for each in answer.get("responses", ())]
         found = [self._entry(pair) for each in (answer, *ranges) for pair in each.get("kvs", ())]
         return {entry.key: entry for entry in found}
@@ -219,9 +219,11 @@ class Etcd:
     async def pages(
         self, folder: str, sizes: Sequence[int] = PAGE_KEYS, *, keys_only: bool = False
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
-        """Read a folder in pages of ``sizes`` keys, all as of the same revision of etcd.
+        """Read all keys of a folder in etcd, one page at a time, as of a single revision.
 
-        Yields that revision with the keys of each page.
+        Yields that revision and the entries of each page. ``sizes`` has the number of keys for the
+        first page, the second and so on; its last number repeats. ``keys_only`` leaves out the
+        values.
         """
         request = self.keys(folder)
         limits = iter(sizes)

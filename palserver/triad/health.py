@@ -104,7 +104,7 @@ class Health:
         return f"etcd cannot be used: {failure}."
 
     def problems(self) -> Iterator[str]:
-        """Yield why etcd cannot be used, if so, and a warning for slow or silent members."""
+        """Yield warnings about etcd: that it is unusable, is slow, or has a silent member."""
         if cause := self.cause:
             yield cause
         if clock.elapsed_s() < self._slow_until:

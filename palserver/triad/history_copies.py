@@ -61,12 +61,15 @@ class HistoryCopies:
         file.on_add = self.note
 
     def note(self, day: str = "") -> None:
-        """Note that the copy may be outdated from this day on; by default, for all days."""
+        """Note that the usage history has changed from ``day`` on, and must be copied to etcd.
+
+        An empty ``day`` stands for all days.
+        """
         self._mark_due(day)
         self._changed.set()
 
     async def keep(self) -> None:
-        """Keep the copy current, until cancelled."""
+        """Copy this server's usage history to etcd whenever it changes, until cancelled."""
         while True:
             self._changed.clear()
             written_bytes = await self.copy()
@@ -218,7 +221,10 @@ def _combine(days: Iterable[list[bytes]]) -> list[Row]:
 
 
 def _latest(parts: Iterable[bytes]) -> Iterable[Row]:
-    """Return the rows of one day. If etcd has several versions, each number is the largest."""
+    """Decode the stored ``parts`` of one day of a usage history, and return its rows.
+
+    etcd may have several versions of a row. Its numbers only grow, so the largest of each is taken.
+    """
     rows: dict[tuple[str, str], Row] = {}
     for part in parts:
         for row in map(Row._make, json.loads(zlib.decompress(part))):

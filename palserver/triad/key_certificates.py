@@ -40,7 +40,7 @@ class Credentials(NamedTuple):
 
     @property
     def identity(self) -> bytes:
-        """The chain and the key, as PEM."""
+        """The etcd member's certificate chain and private key, as the content of one PEM file."""
         return b"".join(each.public_bytes(PEM) for each in self.chain) + private_pem(self.key)
 
 

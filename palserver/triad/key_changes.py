@@ -84,11 +84,11 @@ async def _runs(node: TriadNode, member: Member, line: int) -> bool:
 
 
 async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], bool]) -> None:
-    """Restart this machine's etcd member whenever a reread changes the keys, until cancelled.
+    """Restart this machine's etcd member whenever a reread changes the servers' public keys.
 
-    If another machine is dead, etcd has no quorum during the restart. But the reread travels to the
-    other server through etcd. So the restart waits while ``is_busy`` says that a command is under
-    way.
+    The restart waits while ``is_busy`` says that an administrator's command is under way. Commands
+    reach the other servers through etcd, and etcd has no quorum during the restart if another
+    machine is down. This runs until it is cancelled.
     """
     while True:
         await asyncio.sleep(POLL_S)

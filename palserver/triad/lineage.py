@@ -113,7 +113,7 @@ class Lineage(NamedTuple):
         return Lineage(write_id, meta)
 
     def rows(self) -> dict[str, bytes | None]:
-        """Return the two keys, with their values, under which etcd stores this object."""
+        """Return the etcd keys and values that store the table's last write and its `TableMeta`."""
         return {LAST_WRITE: self.last_write.encode(), META: json.dumps(asdict(self.meta)).encode()}
 
     def contains(self, write_id: WriteId) -> bool:
@@ -158,10 +158,11 @@ class Lineage(NamedTuple):
         return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
 
     def elected(self, term: int, servers: list[str], wall_s: float, copied: TableMeta) -> Lineage:
-        """Return what the election of a new ``term`` stores in etcd, with a new election token.
+        """Return the `Lineage` that a candidate writes to etcd to begin the new ``term``.
 
-        ``servers`` are the ids of the candidate's SERVER lines, and ``copied`` is from its local
-        copy. An empty etcd gets the cluster id of that copy, so that clients keep their seats.
+        It has a new election token. ``servers`` are the ids of the candidate's SERVER lines.
+        ``copied`` describes the candidate's local copy of the seat table. If etcd has no cluster
+        id, it gets the id of that copy, so that clients recognize the triad and keep their seats.
         """
         terms = sorted(self._history().items(), key=lambda item: item[1])
         dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
@@ -181,7 +182,7 @@ class Lineage(NamedTuple):
         return Lineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
     def served_by(self, history: str, name: str, wall_s: float) -> Lineage:
-        """Return a copy that records the server ``name`` as the master from ``wall_s`` on.
+        """Return a new `Lineage` that records the server ``name`` as master from ``wall_s`` on.
 
         ``history`` is the id of that server's usage history. Reports use this record to warn if the
         history of a former master is missing.

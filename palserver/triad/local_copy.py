@@ -76,7 +76,7 @@ class LocalCopy:
         return {key: value for key, value in (saved | (self._unsaved or {})).items() if value}
 
     def replace(self, rows: Mapping[str, bytes | None]) -> None:
-        """Replace the whole content of the copy by these rows."""
+        """Replace all rows in the local copy of the seat table by ``rows``."""
         self._unsaved = {}
         self._is_replaced = True
         self.update(rows)

@@ -39,7 +39,7 @@ class Member:
 
     @property
     def certificate_file(self) -> str:
-        """The name of the file with its certificate and key."""
+        """The name of the file with this etcd member's certificate and private key."""
         return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
@@ -73,9 +73,9 @@ def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
 def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Member]:
     """Return the etcd members that a running server must use after it has reread a new license.
 
-    These are the members that the new license has ``named``. But a machine with the same key as a
-    ``known`` member keeps its known host name: until that machine restarts, its certificate is
-    valid only for that name.
+    ``known`` are the members in use so far, and ``named`` those of the new license. The result is
+    ``named``, except that a machine whose server key is in ``known`` keeps its old host name. Its
+    certificate is valid only for that name until it restarts.
     """
     keys = [each.key for each in known]
     return [known[keys.index(e.key)] if keys.count(e.key) == 1 else e for e in named]

@@ -56,11 +56,11 @@ async def replace_lost_member(
 
 
 def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]) -> str:
-    """Return the recipe for two lost machines if ``member`` has lost both its partners, else "".
+    """Return a warning if both other machines of an etcd member were replaced, or else "".
 
-    ``listed`` is that etcd member's own list of its cluster, and ``members`` are the members that
-    the license names. etcd changes its list only with a quorum. So if two listed members are not in
-    the license, the member can never vote with their replacements.
+    ``listed`` is the cluster as ``member`` knows it, and ``members`` are the members that the
+    license names. etcd needs a quorum to admit a new member, and one member alone has none. So the
+    warning tells the administrator how to set up etcd anew.
     """
     named = {each.url(for_peers=True) for each in members}
     with suppress(LookupError, TypeError):

@@ -148,8 +148,9 @@ class TriadNode(Node):
     def call(self, call: ClientCall) -> Pending:
         """Return the future reply to a client's request.
 
-        A request that is willing to wait for a master is also noted: many of them show that running
-        programs refuse the present master as outdated.
+        If the request may be parked, its client is searching for a master. Such requests are
+        counted, to notice programs that keep searching because they refuse the present master as
+        outdated.
         """
         if call.park_s:
             self.store.note_search(call)
@@ -228,9 +229,9 @@ class TriadNode(Node):
     def is_store_late(self) -> bool:
         """Whether clients' requests must wait, to give the server time to renew its etcd lease.
 
-        The etcd lease is due for renewal after a quarter of its length at the latest. If 40 % have
-        passed, the requests of clients may be crowding the renewal out, and this server would stop
-        being master.
+        That is so when 40 % of the etcd lease have passed since its last renewal, which was due
+        after 25 % at the latest. A flood of requests could otherwise delay the renewal until this
+        server is no longer master.
         """
         session = self.store.session
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until

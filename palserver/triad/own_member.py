@@ -181,10 +181,10 @@ class OwnMember:
             await asyncio.sleep(HANDSHAKE_S)
 
     async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
-        """Return a warning for each etcd member whose cluster has lost two machines for good.
+        """Return a warning for each etcd member whose two partner machines have been replaced.
 
-        Empty texts stand for the other members. None is asked while this machine's member has a
-        quorum.
+        The list has an empty text for each member without that fault. The list is empty if this
+        machine's member has a quorum.
         """
         members = self.members
         etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=tls)
@@ -406,7 +406,7 @@ class OwnMember:
 def _write_changed(path: Path, content: bytes) -> Path:
     """Write a file that only its owner may read, unless it already has this content.
 
-    So a full disk does not keep etcd from restarting.
+    An unchanged file is not written again, so that etcd can be restarted even on a full disk.
     """
     if not path.exists() or path.read_bytes() != content:
         with open(path, "wb", opener=open_private) as file:

@@ -105,7 +105,7 @@ class PrefixFinder:
         return best
 
     async def note(self, roster: Roster) -> None:
-        """Save the folder in ``prefix.json``, once another server of the triad is seen in it."""
+        """Save the triad's etcd folder in ``prefix.json``, once a second server is seen in it."""
         if not roster.peers or roster.has_foreign_table:
             return
         self._has_met = True
@@ -136,7 +136,10 @@ class PrefixFinder:
         return folders
 
     async def _weigh(self, folder: str, own: Presence, cluster: str) -> Evidence:
-        """Read a folder, and return the signs that it is this triad's."""
+        """Read a ``folder`` of etcd, and return the signs that it belongs to this server's triad.
+
+        ``own`` describes this server, and ``cluster`` is the cluster id of its local copy.
+        """
         etcd = self._etcd.below(folder)
         try:
             entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, LAST_WRITE, META))))

@@ -175,8 +175,10 @@ class Replica:
     def expect_repair(self, found: WriteId, token: str) -> None:
         """Note that this server runs for master only to write its local copy back to etcd.
 
-        ``found`` is etcd's last write, and ``token`` is the new election token. If the attempt is
-        interrupted, the next attempt can then tell that etcd's new write is just this election.
+        ``found`` is etcd's last write, and ``token`` is the token of the coming election. The
+        election is itself a write that the local copy lacks. If the writing back is interrupted and
+        tried again, the noted token shows that this write has changed no seat.
+
         Call this before the election is sent, since etcd may store it without an answer.
         """
         if self._is_ahead_of(found):

@@ -112,9 +112,10 @@ class Roster:
 
     @property
     def is_outsider(self) -> bool:
-        """Whether other servers run, but the licenses keep all of them from a quorum with this one.
+        """Whether other servers run, but none of them can form a quorum with this server.
 
-        This server has then been replaced, or is new and the others lack the new license.
+        A quorum needs two servers whose licenses name each other. So this server has been replaced,
+        or it is new and the others still have the old license.
         """
         return bool(self.others) and not self.peers
 
@@ -126,7 +127,7 @@ class Roster:
 
     @property
     def has_other_keys(self) -> bool:
-        """Whether the master is another server, and its access keys differ."""
+        """Whether another server is master, and accepts other access keys than this server."""
         master = self.others.get(self.master)
         return master is not None and have_other_keys(self.own.digests, master.digests)
 

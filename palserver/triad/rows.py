@@ -169,7 +169,8 @@ def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
 def split_rows(rows: Rows) -> Iterator[Rows]:
     """Split rows into parts that are small enough for one write to etcd.
 
-    Deletions come first, so that no seat is ever in two rows.
+    Deletions come first. A seat that has passed from one checkout to another is then never stored
+    for both at once.
     """
     part: Rows = {}
     size = 0
@@ -183,7 +184,7 @@ def split_rows(rows: Rows) -> Iterator[Rows]:
 
 
 def changes_to_replace(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
-    """Return the changes that make the rows ``stored`` in etcd equal to a later ``copy``."""
+    """Return the writes that make etcd's rows (``stored``) equal to the local ``copy``."""
     keys = [key for key in {**stored, **copy} if key.startswith((HELD, DEAD))]
     return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
 
@@ -223,7 +224,7 @@ def changes_to_merge(
     indexes: dict[str, Iterator[int]] = {}
 
     def placed(seat: SeatRecord) -> SeatRecord:
-        """Return the seat, moved to an index that neither table uses if etcd has its own taken."""
+        """Return ``seat``, with an unused seat number if etcd has another holder at its number."""
         pool = seat.feature
         if known.table.seat(pool, seat.index) is None:
             return seat

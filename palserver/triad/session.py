@@ -132,8 +132,10 @@ class EtcdSession:
     async def renew(self, lease_s: int, *, may_write: bool = True) -> None:
         """Keep this server's etcd lease alive, or take a new etcd lease if the old one has ended.
 
-        `valid_until` moves only when the next `read` has confirmed the renewal. ``may_write`` is
-        false while etcd is out of space; a late renewal is then not made known to the standbys.
+        `valid_until` moves only when the next `read` has confirmed the renewal. A master that
+        renews in the last second of its etcd lease also writes a key, which tells the standbys that
+        it has not run out. That write is skipped if ``may_write`` is false, as when etcd is out of
+        space.
         """
         sent_at = clock.elapsed_s()
         answer = (
@@ -320,7 +322,10 @@ class EtcdSession:
             await etcd.transact(writes, when=[self.fence()])
 
     async def leave(self) -> None:
-        """End this server's etcd lease, which deletes its keys. It must have stopped serving."""
+        """End this server's etcd lease, so that etcd deletes the keys that are attached to it.
+
+        The server must have stopped serving before, since another server may become master at once.
+        """
         if self.holds_key:
             await self.release()
         lease, self.lease = self.lease, 0

@@ -226,8 +226,8 @@ class EtcdStore:
     def _next_poll_at(self, last_began: float) -> float:
         """Return when to poll etcd again, after a poll that began at ``last_began``.
 
-        That is when the etcd lease must be renewed, or earlier if a lost master may be replaced
-        earlier.
+        That is when this server's etcd lease must be renewed. If the master is lost, and this
+        server may take over before that renewal, it is the time of the takeover.
         """
         vacant_at = self.session.vacant_at(self.roster.lineage.last_write.token)
         renew_at = self.session.renewed_at + self._poll_s
@@ -267,7 +267,7 @@ class EtcdStore:
             self.etcd.prefix = found
 
     async def _read(self) -> None:
-        """Read from etcd which servers run and who is master. A deposed master stops here."""
+        """Read from etcd which servers run and who is master; stop serving if no longer master."""
         # The replica's last write is taken before the read. Its watch may bring a newer one while
         # the answer is on its way, and etcd would then seem to have lost that write.
         known = self._replica.lineage.last_write
@@ -343,9 +343,10 @@ class EtcdStore:
         await asyncio.sleep(ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
-        """Poll etcd at once after the replica has caught up, if the server's state may change.
+        """Poll etcd at once if a change of the replica may let this server take the next step.
 
-        It may now be ready to take over, or able to run for a master key that is free.
+        That is so if no other server is master, or if this server has not yet reported that it has
+        loaded the seat table.
         """
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
             self.wake()
