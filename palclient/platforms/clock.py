@@ -10,8 +10,9 @@ from functools import partial
 # The reading is in seconds. It must include the time that the machine sleeps, since leases
 # expire meanwhile. On Linux CLOCK_BOOTTIME does. On macOS CLOCK_MONOTONIC does, unlike
 # time.monotonic(). On Windows time.monotonic() does.
+monotonic: Callable[[], float]
 if sys.platform == "linux":
-    monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    monotonic = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 elif sys.platform == "win32":
     # In an application's tests, freezegun replaces time.monotonic in all modules by a clock that
     # stands still, and no timeout would end. It does not look into a partial. If the time is
