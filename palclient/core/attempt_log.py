@@ -27,7 +27,7 @@ class Attempt(Value):
         began: When it was started, on the monotonic clock.
         parking: How long the node may hold the request until there is a master; None if it must
             answer at once.
-        master_term: The term in which the node is thought to be master; None if it is not.
+        master_term: The node's term if the client takes it for the master; else None.
     """
 
     call: Call
@@ -51,13 +51,17 @@ class AttemptLog:
         self._older: dict[tuple[Endpoint, str], Probe] = {}
 
     def add(self, probe: Probe) -> None:
-        """Note how an attempt ended."""
+        """Record one failed attempt to reach the master."""
         if len(self._newest) == NEWEST:
             self._fold(self._newest.popleft())
         self._newest.append(probe)
 
     def probes(self) -> tuple[Probe, ...]:
-        """Return the failed attempts: first the merged older entries, then the latest attempts."""
+        """Return the failed attempts to reach the master.
+
+        The latest 60 come last, one by one. Before them come the older attempts, with one counted
+        entry for each address and outcome.
+        """
         return (*self._older.values(), *self._newest)
 
     def _fold(self, probe: Probe) -> None:

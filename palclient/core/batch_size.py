@@ -38,14 +38,17 @@ class BatchSize(Value):
     needed: int = FIRST_NEEDED
 
     def next_batch(self, request: Request) -> Request:
-        """Return the request, truncated to the number of ids that should get through."""
+        """Return a renewal or return cut down to as many checkout ids as the network passes."""
         if isinstance(request, ReturnRequest) and self.limit < MAX_IDS:
             # A program that is exiting has no time to find the right size by further timeouts.
             return limited(request, min(self.limit, FITS))
         return limited(request, self.limit)
 
     def after_timeout(self, size: int) -> BatchSize:
-        """Return the state after a batch of ``size`` ids was not answered in time."""
+        """Return the new limit on ids after a request with ``size`` checkout ids timed out.
+
+        The limit is lowered, since the network may be dropping large packets.
+        """
         if size == 1:
             return self
         if size > self.safe > 0:
@@ -60,7 +63,10 @@ class BatchSize(Value):
         return BatchSize(limit=min(size // 2, FITS), needed=needed)
 
     def after_answer(self, size: int) -> BatchSize:
-        """Return the state after a batch of ``size`` ids was answered."""
+        """Return the new limit on ids after a request with ``size`` checkout ids was answered.
+
+        The limit doubles once enough requests of the full size have been answered.
+        """
         if size < self.limit or self.limit == MAX_IDS:
             return self
         if size > self.limit:

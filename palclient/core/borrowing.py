@@ -153,16 +153,17 @@ def _read_time(body: Mapping[str, Any], name: str) -> float:
 
 
 class Owner(Value):
-    """Whom a borrowed seat belongs to."""
+    """The ids of the computer and of the user to whom a borrowed seat belongs."""
 
     machine: str
     user: str
 
     def nonce(self, seat_id: str) -> str:
-        """Return the nonce for a request to borrow: hashes of the loan's id with machine and user.
+        """Return the nonce for a request to borrow, which ties the loan to this computer and user.
 
-        The master repeats the nonce in its signed answer. So a seat's file that is copied to
-        another computer or user no longer fits.
+        It consists of hashes of ``seat_id`` with the ids of the computer and the user. The master
+        repeats it in its signed answer, so a loan's file that is copied to another computer or user
+        is recognized and refused.
         """
         return _digest(seat_id, self.machine) + _digest(seat_id, self.user)
 
@@ -198,7 +199,10 @@ class SeatFile(Value):
     is_returning: bool = False
 
     def confirmed(self, borrowed: Borrowed, *, sent_at: float) -> SeatFile:
-        """Return a copy with the master's answer to the borrow request sent at ``sent_at``."""
+        """Return a copy of this loan's file with the master's answer and the loan's end filled in.
+
+        ``sent_at`` is when the request to borrow was sent, in seconds since 1970.
+        """
         answer = borrowed.answer
         text = answer.body.decode("utf-8")
         return replace(
@@ -211,7 +215,10 @@ class SeatFile(Value):
         )
 
     def extended(self, borrowed: Borrowed, *, sent_at: float) -> SeatFile:
-        """Return a copy for the new loan with which the master has extended this loan."""
+        """Return a copy of this loan's file with the new id and end that an extension has given.
+
+        ``borrowed`` is the master's answer to the extension that was sent at ``sent_at``.
+        """
         new = replace(self, id=borrowed.grant.id).confirmed(borrowed, sent_at=sent_at)
         # If the request was repeated, ``sent_at`` is early, and so is the end computed from it. An
         # extension must not make the loan end sooner than before.
@@ -249,17 +256,17 @@ class SeatFile(Value):
         return str(json.loads(self.answer)["cluster"]) if self.answer else ""
 
     def is_from(self, sender: NodeInfo | Grant) -> bool:
-        """Return whether this loan may come from the same cluster as ``sender``.
+        """Return whether this loan was lent by the cluster that ``sender`` comes from.
 
-        That is always possible for a loan that no master has confirmed yet.
+        The result is also True if no master has confirmed the loan, since its lender is unknown.
         """
         return self.cluster in {"", sender.cluster}
 
     def after_return(self, ended: Served | Unanswered) -> SeatFile | None:
-        """Return the file to keep after an attempt to return the loan; None if it can be deleted.
+        """Return the content of the loan's file after a request to give the loan back, or None.
 
-        It can be deleted once the lending cluster has confirmed the return. If the request may have
-        arrived but got no answer, the file is marked ``is_returning``.
+        None means that the lending cluster has confirmed the return, so the file can be deleted. If
+        the request may have arrived but got no answer, the file is marked ``is_returning``.
         """
         reply = ended.reply if isinstance(ended, Served) else None
         # A master of another cluster counts too if it has freed the seat: the cluster id changes
@@ -272,7 +279,7 @@ class SeatFile(Value):
         return replace(self, is_returning=self.is_returning or ended.may_have_acted)
 
     def encode(self) -> bytes:
-        """Return the bytes of the file."""
+        """Return the bytes to write to the borrowed seat's file."""
         members = {name: getattr(self, name) for name in _MEMBERS}
         head = {"format": FORMAT, "checksum": _digest(json.dumps(members, sort_keys=True))}
         return json.dumps(head | members, indent=1).encode()
@@ -386,7 +393,7 @@ class LoanNotes(Value):
     extension: Extension | None = None
 
     def encode(self) -> bytes:
-        """Return the bytes of the file."""
+        """Return the bytes to write to the loan's ``.notes`` file."""
         extension = self.extension and _list_members(self.extension)
         members = {"holder": _list_members(self.holder), "extension": extension}
         return json.dumps({"format": NOTES_FORMAT, **members}, indent=1).encode()
@@ -436,7 +443,8 @@ def _compute_local_end(body: Mapping[str, Any], sent_at: float) -> float:
     """Return when a loan ends by the clock of this computer, given the master's answer.
 
     If this clock is an hour behind the server's, the end is set an hour earlier. Otherwise the user
-    would still have the seat after the server has freed it. A clock that is ahead gains nothing.
+    would still have the seat after the server has freed it. If this clock is ahead, the master's
+    end time is used unchanged.
     """
     return _read_time(body, "borrowed_until") + min(0.0, sent_at - _read_time(body, "granted_at"))
 

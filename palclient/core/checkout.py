@@ -136,7 +136,10 @@ def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
 def _choose_pause_s(
     reply: Reply, request: CheckoutRequest, on_waiting: Callable[[Waiting], None]
 ) -> float | None:
-    """Return how long to wait before asking again; None when no seat will come free by waiting."""
+    """Return how many seconds a checkout that found the pool full waits before it asks again.
+
+    The result is None for any other reply. A place in the queue is reported to ``on_waiting``.
+    """
     match reply:
         case Queued():
             on_waiting(Waiting(lease_id=request.id, position=reply.position, of=reply.of))

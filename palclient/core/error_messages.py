@@ -147,9 +147,9 @@ OUTCOME_ADVICE = (
 def explain_no_seat(
     request: CheckoutRequest, ended: Served | Unanswered, *, master_answered: bool
 ) -> PalError:
-    """Return the error for a failed checkout.
+    """Return the error for a failed checkout, whose last request ended as ``ended`` says.
 
-    ``master_answered``: a master answered earlier in the same call, with a place in the queue.
+    ``master_answered`` is True if a master had given this checkout a place in its queue before.
     """
     if isinstance(ended, Unanswered):
         denial = find_denial(ended, request.feature)
@@ -160,10 +160,10 @@ def explain_no_seat(
 
 
 def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
-    """Return a denial for a request that no master has served, if the answers amount to one.
+    """Return CheckoutDenied if a request found no master because of a license or access key.
 
-    They do if no server proved a license for the feature, or all that answered refused the access
-    key. Otherwise the result is None.
+    That is the case if the servers' signed licenses lack ``feature``, or if every server that
+    answered has refused the access key. For any other failure the result is None.
     """
     if feature and ended.lacks_feature:
         servers = "\n".join(_format_servers(ended.probes))
@@ -310,9 +310,10 @@ def explain_unavailable(
 
 
 def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[str, ...]) -> str:
-    """Return the advice of an error, preceded by the wrong entries of SERVERNAME in ``findings``.
+    """Return an error's ``advice`` with a list of the mistakes in SERVERNAME put before it.
 
-    ``names`` are the names that the servers report for themselves, or empty if they are unknown.
+    ``findings`` are the mistakes. ``names`` are the names that the servers report for themselves;
+    they are shown too, unless they are empty.
     """
     if not findings:
         return advice
@@ -322,7 +323,7 @@ def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[
 
 
 def _list_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
-    """Yield the advice of each row of `OUTCOME_ADVICE` that matches one of these attempts."""
+    """Yield advice for each kind of failure among these attempts, from `OUTCOME_ADVICE`."""
     for outcome, word, advice in OUTCOME_ADVICE:
         hosts = {
             probe.endpoint.host: None
@@ -367,10 +368,11 @@ def _summarize(attempts: list[Probe]) -> str:
 
 
 def _pick_probe(attempts: list[Probe]) -> Probe:
-    """Return the attempt at one server that an error message shows.
+    """Choose which of the failed attempts at one server an error message shows.
 
-    That is the last answer of a license server, else of another program or a gateway, else the
-    longest attempt. The very last attempt says little, since the deadline has cut it short.
+    The latest attempt that a license server answered is preferred. Next comes an attempt that
+    another program or a proxy answered. If nothing answered, the longest attempt is chosen rather
+    than the last, which the deadline may have cut short.
     """
     latest_first = attempts[::-1]
     answers = [probe for probe in latest_first if probe.answered]

@@ -71,8 +71,8 @@ class Call(Value):
         endpoint: The server's address, always with a port.
         connect_by: The call fails with ``TIMED_OUT`` if it is not connected by this instant.
         answer_by: It fails in the same way if it has no whole answer by this instant.
-        may_be_held: The node may delay its reply on purpose. Such a call gets a new connection,
-            since on a reused connection that has died, the silence would look like that delay.
+        may_be_held: The node may park the request. Such a call gets a new connection, since a dead
+            reused connection could not be told from a parked request.
     """
 
     id: int
@@ -100,9 +100,9 @@ class Step(Value):
 class Answered(Value):
     """A complete HTTP response to a request whose first byte was sent at ``sent_at``.
 
-    ``signature`` is the header ``Palclient-Signature``; empty if there is none. Whoever finds
-    that the response is not from the server that was meant calls ``disown``: the transport then
-    gives up the connection that has brought it, and looks the host's name up anew.
+    ``signature`` is the header ``Palclient-Signature``; empty if there is none. A flow calls
+    ``disown`` if the response comes from a wrong server. The transport then drops that connection,
+    and resolves the host name again.
     """
 
     call_id: int

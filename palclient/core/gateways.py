@@ -23,6 +23,10 @@ NOT_FORWARDED = frozenset({401, 407, 429})
 
 
 def explain_gateway(status: int, body: bytes, *, is_proxied: bool) -> str | None:
-    """Return what a gateway means by this answer; None if it may come from a license server."""
+    """Return a description of an HTTP error that a proxy or load balancer has sent.
+
+    The result is None if the answer may come from a license server. ``is_proxied`` says that the
+    client uses a proxy.
+    """
     meaning = (PROXY_MEANINGS if is_proxied else MEANINGS).get(status)
     return None if meaning is None or PROBLEM_PREFIX.encode() in body else meaning

@@ -66,7 +66,7 @@ class IdentityFinding(Value):
 def compare_identity(
     servername: ServerName, nodes: Sequence[NodeStatus]
 ) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each entry that is not the server that SERVERNAME says.
+    """Return a finding for each entry of SERVERNAME that leads to a wrong server, or to none.
 
     Args:
         servername: the value to check.
@@ -92,14 +92,14 @@ def compare_identity(
 def compare_answers(
     topology: Topology, names: tuple[str, ...] = (), unknown: Collection[str] = ()
 ) -> tuple[IdentityFinding, ...]:
-    """Return the mistakes in SERVERNAME that a client's answers so far reveal.
+    """Return the mistakes in SERVERNAME that the servers' answers so far reveal.
 
     That a server has not answered is not reported as a mistake by itself.
 
     Args:
         topology: what the client knows.
-        names: the names that the triad reports for its servers, in order, if known. Then an entry
-            that does not answer is found, too, if it has another name.
+        names: the names that the triad reports for its servers, in order, if known. An entry whose
+            server has not answered is reported if it differs from its name here.
         unknown: the hosts that this computer cannot resolve.
     """
     entries = tuple(node.endpoint for node in topology.nodes)
@@ -252,8 +252,9 @@ def _is_same_server(one: NodeStatus, other: NodeStatus) -> bool:
 def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
     """Return whether an entry of SERVERNAME and a name that the triad reports may be one server.
 
-    ``27000@lic1`` and ``@lic1.corp.example`` may be, and an IP address may belong to any host name.
-    But if ``outcome`` says that the entry's host could not be resolved, the hosts must be equal.
+    For example, ``27000@lic1`` matches ``@lic1.corp.example``, and an IP address matches any host
+    name. ``outcome`` is how the request to the entry failed. If it says that the host name could
+    not be resolved, only an equal host name matches.
     """
     port, _, host = name.rpartition("@")
     host = comparable_host(host.strip("[]"))

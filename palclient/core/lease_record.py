@@ -16,18 +16,20 @@ RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
 class LeaseOrigin(Protocol):
-    """What `core` calls to find another source for a lease; ``SourceFinder`` implements it.
+    """The interface through which `core` has the client find another source for a lease.
 
-    The methods read files, so they are called without a lock.
+    ``SourceFinder`` implements it. Its methods read files, so they must be called without the lock
+    of the lease table.
     """
 
     def move_without_request(self, record: LeaseRecord) -> None:
         """Let a lease that is not valid go on with a local license, loan or trial, if one fits."""
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the settings before a claim; return whether to send the claim, and the clock's time.
+        """Read the client's settings again before a lease's claim is sent.
 
-        The result is False if the claim was put off, or the lease has moved to another session.
+        Returns whether to send the claim, and the current time. The claim is not sent if it was put
+        off, or if the lease has moved to another session.
         """
 
     def end_loan(self, record: LeaseRecord) -> None:
@@ -44,9 +46,9 @@ class LeaseRecord:
     The exceptions are the marks of activity, ``touched_at`` and ``busy``, which the holder sets.
 
     Attributes:
-        id: What the application knows the lease by. Servers know it by ``grant.id``, which is the
-            same until the client has given seats back and wants others: servers refuse an id
-            that was returned.
+        id: The id by which the application knows the lease. Servers know it by ``grant.id``, which
+            starts out equal. ``grant.id`` changes when the lease gives its seats back and claims
+            new seats, since servers refuse an id that was returned.
         returned_id: The id under which the lease has given its seats back, until its next claim.
         confirmed_at: When the last confirmed request was sent.
         touched_at: When the user was last active; ``inf`` if the program does not tell.
@@ -54,7 +56,7 @@ class LeaseRecord:
         denial: The name of the problem with which the master refused the last claim.
         reacquire: Claim the seats also after they were lost.
         may_borrow: Go on with a borrowed seat rather than be lost.
-        change: The object that is turning the seats into a loan or back; else None.
+        change: The `LeaseChange` of a borrowing, extension or return in progress; else None.
         busy: How many ``with lease.busy()`` blocks are running; the lease is not idle meanwhile.
         error: Why the servers last gave this lease no seat; None since they have given one.
         is_asked: A server may hold seats, or a place in its queue, under ``grant.id``, although the
@@ -128,7 +130,7 @@ class LeaseRecord:
             self.valid_until = until
 
     def copy_as_returned(self) -> LeaseRecord:
-        """Return a record of the same grant that is returned, and belongs to no table."""
+        """Return a copy of this lease's record in the state RETURNED, outside any lease table."""
         ended = LeaseRecord(self.grant, self.request(), sent_at=self.confirmed_at, lease_id=self.id)
         ended.step(LeaseEvent.RETURNED)
         return ended
@@ -145,7 +147,7 @@ class LeaseRecord:
         self.valid_until = valid_until(sent_at, ttl_s, waited_s)
 
     def request(self) -> CheckoutRequest:
-        """Return the request to claim the seats again with."""
+        """Return the checkout request with which this lease claims its seats again."""
         grant = self.grant
         return CheckoutRequest(
             id=grant.id,
@@ -165,11 +167,15 @@ class LeaseRecord:
         return self.touched_at + idle_s if idle_s and not self.busy else inf
 
     def is_valid(self, now: float) -> bool:
-        """Return whether the seat is held, computed from the clock: no thread has to notice."""
+        """Return whether the lease holds its seats at the instant ``now``.
+
+        It compares ``now`` with the lease's end, so the result is right even if no background
+        thread has marked the lease as lost yet.
+        """
         return self.phase in RENEWABLE and now < self.valid_until
 
     def state(self, now: float) -> LeaseState:
-        """Return the state to show: LOST as soon as the lease is not valid."""
+        """Return the lease's state for the application; it is LOST once its time has run out."""
         if self.phase is Phase.RETURNED:
             return LeaseState.RETURNED
         if not self.is_valid(now):
@@ -177,5 +183,8 @@ class LeaseRecord:
         return LeaseState.SUSPECT if self.phase is Phase.SUSPECT else LeaseState.HELD
 
     def step(self, event: LeaseEvent) -> None:
-        """Change the lease's phase as ``TRANSITIONS`` says; KeyError if it has no such row."""
+        """Move the lease to the state that the table ``TRANSITIONS`` gives for ``event``.
+
+        Raises KeyError if the event is not allowed in the present state.
+        """
         self.phase = TRANSITIONS[self.phase, event]

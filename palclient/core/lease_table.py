@@ -59,10 +59,13 @@ class ServerlessUse(Protocol):
     seat_id: str
 
     def end(self) -> None:
-        """Record the time of last use, and unlock a loan for other programs. It stays borrowed."""
+        """End this use of a loan or local license, and record the time in its file.
+
+        A loan is unlocked for other programs, but is not returned to the servers.
+        """
 
     def forget(self) -> None:
-        """Unlock a loan without writing to its file. Takes no lock of the table."""
+        """Unlock the loan for other programs, without recording the time of use in its file."""
 
 
 class LeaseTable:
@@ -121,7 +124,7 @@ class LeaseTable:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to renew, watch, claim or return."""
+        """Whether the table has no lease and no unconfirmed return."""
         return not (self._records or self._uses or self.returns or self.dropped)
 
     def list_all(self) -> list[LeaseRecord]:
@@ -130,7 +133,7 @@ class LeaseTable:
             return [*self._records.values(), *(use.record for use in self.list_uses())]
 
     def list_uses(self) -> list[ServerlessUse]:
-        """Return the uses of loans, local licenses and trials. Takes no lock."""
+        """Return the `ServerlessUse` of each lease that has a loan, local license or trial."""
         return list(self._uses.values())
 
     def find_use(self, lease_id: str) -> ServerlessUse | None:
@@ -183,7 +186,7 @@ class LeaseTable:
         return record
 
     def _find(self, checkout_id: str) -> LeaseRecord | None:
-        """Return the lease that servers know by this id now."""
+        """Return the lease whose present checkout id at the servers is ``checkout_id``, or None."""
         record = self._records.get(self._keys.get(checkout_id, checkout_id))
         return record if record is not None and record.grant.id == checkout_id else None
 
@@ -212,10 +215,11 @@ class LeaseTable:
         return [Recovered(lease_id=record.id), moved] if before is Phase.SUSPECT else [moved]
 
     def leave_loan(self, record: LeaseRecord, checkout_id: str, ttl_s: float, now: float) -> None:
-        """Turn a lease that uses a loan into one that the servers renew, under ``checkout_id``.
+        """Turn a lease that uses a loan into a lease that the servers renew as ``checkout_id``.
 
-        Call this before the request that ends the loan. Once a master has that request, it keeps
-        the seats only for ``ttl_s``, or for the shorter ttl that the lease has asked for.
+        From ``now`` on, the lease is valid for at most ``ttl_s`` without a renewal. Call this
+        before sending the request that ends the loan: a master that gets the request keeps the
+        seats only that long, even if its answer is lost.
         """
         with self.lock:
             del self._uses[record.id]
@@ -230,7 +234,7 @@ class LeaseTable:
         self.wake()
 
     def suspend(self, record: LeaseRecord, *, claim_at: float) -> None:
-        """Make a lease invalid, since its seats may be gone, and claim them at ``claim_at``."""
+        """Make a lease invalid, and plan a claim for its seats at the instant ``claim_at``."""
         with self.lock:
             if record.id in self._records:
                 if record.phase in RENEWABLE:
@@ -239,20 +243,23 @@ class LeaseTable:
         self.wake()
 
     def begin_change(self, record: LeaseRecord, change: object) -> bool:
-        """Reserve a lease for one borrowing, extension or return; False if another is running."""
+        """Reserve a lease for ``change``: the borrowing, extension or return of a loan.
+
+        Returns False if another change has reserved the lease.
+        """
         with self.lock:
             if record.change is None:
                 record.change = change
             return record.change is change
 
     def end_change(self, record: LeaseRecord, change: object) -> None:
-        """End the reservation that `begin_change` has made for ``change``, if it still stands."""
+        """Release a lease that `begin_change` has reserved for ``change``; else do nothing."""
         with self.lock:
             if record.change is change:
                 record.change = None
 
     def shorten(self, record: LeaseRecord, by_s: float) -> None:
-        """End a lease's loan or local license ``by_s`` earlier, as when its file was removed."""
+        """Make a lease that uses a loan or local license end ``by_s`` seconds earlier."""
         with self.lock:
             if record.id in self._uses:
                 record.valid_until -= by_s
@@ -280,14 +287,17 @@ class LeaseTable:
             return lease
 
     def give_up(self, lease_id: str, *, now: float) -> None:
-        """Queue the return of an id; it is repeated until it is confirmed or the seats expire."""
+        """Queue the return of the checkout id ``lease_id`` to the servers.
+
+        The return is repeated until a master confirms it, or the seats must have expired.
+        """
         with self.lock:
             if len(self.returns) < MAX_PENDING_RETURNS:
                 self.returns[lease_id] = now + max(self.ttl_s or 0.0, DEAD_ID_S)
         self.wake()
 
     def abandon_all(self, reason: str, *, now: float) -> None:
-        """Queue the return of all leases at the servers, and report each as lost for ``reason``."""
+        """Queue the return of every lease that servers renew, and report each as lost."""
         for lease_id in tuple(self._records):
             record = self.remove(lease_id)
             if record is not None:
@@ -298,9 +308,10 @@ class LeaseTable:
                 self.emit(Returned(lease_id=lease_id, confirmed=False))
 
     def drop(self, lease_id: str) -> None:
-        """Have a lease ended whose ``Lease`` object was garbage-collected without ``checkin()``.
+        """End the lease of a ``Lease`` object that was garbage-collected without ``checkin()``.
 
-        Takes no lock: the collector may run while any thread holds one.
+        The renewal thread returns the seats later. This method takes no lock, since the garbage
+        collector may call it on a thread that already holds the lock.
         """
         use = self._uses.get(lease_id)
         if use is None or use.record.grant.is_local:
@@ -317,7 +328,7 @@ class LeaseTable:
         self.wake()
 
     def ids(self) -> tuple[str, ...]:
-        """Return all ids under which a server may hold seats."""
+        """Return all checkout ids of this table's leases and returns that may still hold seats."""
         with self.lock:
             held = [record.grant.id for record in self._records.values()]
             dropped = [key for key in tuple(self.dropped) if key not in self._records]
@@ -326,7 +337,7 @@ class LeaseTable:
     # --- from one source to another; the caller holds the lock, which a client's tables share ---
 
     def has_id(self, record: LeaseRecord, checkout_id: str) -> bool:
-        """Return whether a lease of this table holds or claims seats under this id."""
+        """Return whether ``record`` is in this table, and holds or claims seats under this id."""
         is_local = record.grant.is_local and record.id in self._uses
         return record.grant.id == checkout_id and (is_local or record.id in self._records)
 
@@ -335,9 +346,9 @@ class LeaseTable:
     ) -> ServerlessUse | None:
         """Remove a lease from this table, as the first step of giving it another source or table.
 
-        Its seats at the servers are queued for return, unless ``keeps_id`` says that it goes on
-        under the same id. If it used a loan or local license, that use is returned, and the caller
-        ends it when it holds no lock.
+        Its checkout id is queued for return to the servers, unless ``keeps_id`` is set. The result
+        is the lease's use of a loan or local license, or None. The caller must call ``end()`` on
+        that result after releasing the table's lock.
         """
         was_served = self._pop(record.id) is not None
         if (was_served or record.is_asked) and not keeps_id:
@@ -349,7 +360,10 @@ class LeaseTable:
         return self._uses.pop(record.id, None)
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
-        """After `take_out`, make a lease valid with seats that a master granted, and renew them."""
+        """Put a lease that `take_out` removed into this table, with the seats of a new grant.
+
+        The lease becomes valid and is renewed. ``sent_at`` is when the granted request was sent.
+        """
         if (record.grant.is_local or record.grant.borrowed_until) and record.touched_at < inf:
             # Without a server no idle time applied. If it counted now, the lease of a user who has
             # paused would give its new seat back at once.
@@ -362,9 +376,10 @@ class LeaseTable:
     def hold_local(
         self, use: ServerlessUse, grant: Grant, until: float, now: float, error: PalError | None
     ) -> None:
-        """After `take_out`, make a lease valid with a local license or trial, until ``until``.
+        """Put a lease that `take_out` removed into this table, on a local license or trial.
 
-        ``error`` is why the servers gave no seat, if the lease uses the trial for that reason.
+        The lease is valid until the instant ``until``. ``error`` is why the servers gave no seat,
+        if the lease uses the trial for that reason.
         """
         record = use.record
         record.error = error
@@ -374,7 +389,10 @@ class LeaseTable:
         self.add_use(record.id, use)
 
     def transfer(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
-        """Move a lease to another table with its seats, loan or license; False if it is absent."""
+        """Move a lease to the table ``other``; return False if it is not in this table.
+
+        The lease keeps its seats, loan or local license.
+        """
         if not self.has(record.id):
             return False
         use = self.take_out(record, now, keeps_id=not record.grant.is_local)
@@ -396,7 +414,8 @@ class LeaseTable:
         """Set when a lease with a local license or a loan next asks the servers for a seat.
 
         For a license that ends at 12:00:00, the first claim is at 11:59:50, and the next ones
-        follow about every 5 s. A trial that stands in for the servers also claims once a minute.
+        follow about every 5 s. A lease that uses a trial because the servers gave it no seat also
+        claims once a minute.
         """
         if not record.grant.is_local:
             # A shorter loan would be returned in the moment that the lease begins to use it.
@@ -439,7 +458,7 @@ class LeaseTable:
         return tuple(lease_id for _, lease_id in sorted(batch)[:MAX_IDS])
 
     def earliest_end(self, ids: tuple[str, ...]) -> float:
-        """Return when the first of these leases ends."""
+        """Return the earliest instant at which a lease with one of these checkout ids runs out."""
         with self.lock:
             ends = [record.valid_until for key in ids if (record := self._find(key))]
         return min(ends, default=-inf)
@@ -450,7 +469,10 @@ class LeaseTable:
             return {key: record.grant.feature for key in ids if (record := self._find(key))}
 
     def confirm(self, ids: tuple[str, ...], sent_at: float, renewed: Renewed) -> None:
-        """Process a master's answer to the renewal of these leases, sent at ``sent_at``."""
+        """Apply a master's answer to the renewal of the checkout ids ``ids``, sent at ``sent_at``.
+
+        Renewed leases get a new ttl. Leases that the master no longer knows are claimed again.
+        """
         self.spread = self.random()
         for lease_id in ids:
             result = renewed.results.get(lease_id)
@@ -461,7 +483,7 @@ class LeaseTable:
                 self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
-        """Put off by ``pause_s`` the leases that are still due after a request to renew them.
+        """Delay by ``pause_s`` the next renewal of those ``ids`` that a request failed to renew.
 
         Without the pause, a renewal that fails at once would be repeated in a busy loop.
         """
@@ -488,7 +510,7 @@ class LeaseTable:
             self.emit(Recovered(lease_id=record.id))
 
     def _mark_unknown(self, lease_id: str, sent_at: float) -> None:
-        """End a lease that the master does not know (-41); it is claimed again under its id."""
+        """Make a lease invalid because the master does not know it, and plan a claim at once."""
         with self.lock:
             record = self._get_renewable(lease_id, sent_at)
             # A renewal sent at the same time as a granted claim was served before it: ignore it.
@@ -499,9 +521,10 @@ class LeaseTable:
         self.wake()
 
     def _get_renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
-        """Return the lease with this id, if an answer to a request of ``sent_at`` may update it.
+        """Return the lease with this checkout id if it is still being renewed; else None.
 
-        The result is None if the lease is no longer renewed, or a later request has confirmed it.
+        The result is also None if a request sent after ``sent_at`` has already confirmed the lease,
+        so that a late answer to an older renewal is ignored.
         """
         record = self._find(lease_id)
         if record is None or record.phase not in RENEWABLE:
@@ -514,7 +537,7 @@ class LeaseTable:
                 yield lease_id, record
 
     def _intern(self, grant: Grant) -> Grant:
-        """Return an equal grant that reuses the values of the newest grant, to save memory."""
+        """Return an equal grant whose strings are shared with the newest lease, to save memory."""
         latest = next(reversed(self._records.values()), None)
         if latest is None:
             return grant
@@ -580,7 +603,7 @@ class LeaseTable:
         self._report(events)
 
     def move_expired(self, now: float) -> None:
-        """Let each lease whose time has just run out try its license file, a loan or the trial."""
+        """Move each lease that has just run out to a local license, loan or trial, if one fits."""
         with self.lock:
             held = [*(record for _, record in self._iter_renewable()), *self._list_serverless()]
             expired = [record for record in held if now >= record.valid_until]
@@ -608,7 +631,10 @@ class LeaseTable:
         return [record for record in records if record.phase is Phase.HELD]
 
     def replace_cluster(self, cluster: str | None, now: float) -> None:
-        """Mark the leases of other clusters as lost, since ``cluster`` answers in their place."""
+        """Mark as lost each lease that another cluster than ``cluster`` has granted.
+
+        This is called when the servers at the session's addresses report a new cluster id.
+        """
         reason = "the cluster was replaced by another"
         with self.lock:
             events: list[Event] = [
@@ -659,7 +685,7 @@ class LeaseTable:
         self.wake()
 
     def list_without_seat(self) -> list[LeaseRecord]:
-        """Return the leases with an overdue renewal or a failed claim, the first to end first."""
+        """Return the leases whose renewal is overdue or whose claim failed, sorted by their end."""
         with self.lock:
             found = [record for record in self._records.values() if self.lacks_seat(record)]
         return sorted(found, key=lambda record: record.valid_until)
@@ -687,31 +713,31 @@ class LeaseTable:
         return -inf if is_back else record.claim_at
 
     def begin_claim(self, record: LeaseRecord) -> bool:
-        """Note that a claim will be sent under ``grant.id``; return whether that was noted before.
+        """Mark that a server may hold seats under the lease's checkout id; return the former mark.
 
-        Call this before sending. The lease may be returned or moved while the claim is on its way,
-        and whatever the master grants under that id must then be returned.
+        Call this before sending a claim. If the lease is checked in or moved while the claim is on
+        its way, the mark makes the client return whatever the master grants.
         """
         with self.lock:
             was_asked, record.is_asked = record.is_asked, True
             return was_asked
 
     def undo_claim(self, record: LeaseRecord) -> None:
-        """Note that no server holds anything under ``grant.id``, so that it needs no return."""
+        """Clear the mark of `begin_claim`: no server holds seats under the lease's checkout id."""
         with self.lock:
             record.is_asked = False
 
     def withdraw_claim(self, record: LeaseRecord, now: float) -> None:
-        """Return what a server may hold for a lost lease, and let its next claim have a new id."""
+        """Cancel a lost lease's claim: queue the return of its checkout id, and draw a new id."""
         with self.lock:
             if record.phase is Phase.LOST and record.is_asked and self.has(record.id):
                 self.give_up(record.grant.id, now=now)
                 self._change_id(record)
 
     def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
-        """Make a lease valid again whose claim was granted, and report that.
+        """Make a lease valid again with the seats granted to its claim, and emit ``Reacquired``.
 
-        Nothing is reported if ``refresh()`` has got the same grant first.
+        The event is left out if ``refresh()`` has already given the lease the same grant.
         """
         grant, local = granted.grant, None
         with self.lock:
@@ -786,7 +812,10 @@ class LeaseTable:
     # --- returning ---
 
     def pending_returns(self, now: float) -> tuple[str, ...]:
-        """Return the ids to return next, without those that no server can hold any more."""
+        """Return the checkout ids for the next return request.
+
+        Ids that have waited so long that their seats have expired at the servers are dropped.
+        """
         while self.dropped:
             lease_id = self.dropped.popleft()
             if (record := self.remove(lease_id)) is not None:
@@ -813,7 +842,10 @@ class LeaseTable:
 
 
 def is_same_seat(one: Grant, other: Grant) -> bool:
-    """Return whether two grants have one fencing token, so that nobody had the seat in between."""
+    """Return whether two grants have the same cluster id and fencing token.
+
+    If so, the seats were held without a break from the first grant to the second.
+    """
     return (one.cluster, one.seq) == (other.cluster, other.seq)
 
 
@@ -825,5 +857,5 @@ def explain_end(grant: Grant) -> str:
 
 
 def _draw_id(random: RandomSource) -> str:
-    """Return a checkout id. Each random number has 48 bits."""
+    """Return a new random checkout id."""
     return format_id("".join(f"{int(random() * 2**48):012x}" for _ in range(3)))

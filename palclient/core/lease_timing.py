@@ -31,9 +31,10 @@ ROUND_TRIPS = 2.5
 def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0) -> float:
     """Return how many seconds to wait for one answer from a node that is thought to be master.
 
-    The first attempt is short, since its connection may be dead. Later attempts are longer, or a
-    node on a slow network would never answer in time. With a ttl of 12 s, the attempts get 1.3, 2,
-    3 and then 4 s. The longer waits delay no failover, since the other nodes are asked meanwhile.
+    The first attempt is short, so that a dead connection is noticed soon. Later attempts are
+    longer, so that a node on a slow network can answer in time. With a ttl of 12 s, the attempts
+    get 1.3, 2, 3 and then 4 s. The longer waits delay no failover, since the other nodes are asked
+    meanwhile.
 
     Args:
         ttl_s: The ttl of the leases that depend on the answer; None when none is known.

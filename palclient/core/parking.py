@@ -16,12 +16,14 @@ ANSWER_MARGIN_S = 0.25
 
 
 def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -> Parking | None:
-    """Return how long a node may hold a request that has ``remaining_s`` left until its deadline.
+    """Return how long a node may park a request that has ``remaining_s`` left until its deadline.
 
-    The result is None if that is less than a second. A node that has not answered yet in this
-    search must answer before the deadline: with 10 s left, it may wait 9 s. Otherwise the error
-    could not tell a node without a quorum from a dead node. The node waits for a master whose term
-    is above ``after_term``.
+    The result is None if that is less than a second. The node waits for a master whose term is
+    above ``after_term``.
+
+    ``has_answered`` says that the node has answered earlier in this search for the master. If it
+    has not, it must answer before the deadline: with 10 s left, it may wait 9 s. The client can
+    then report that the node runs but has no master, instead of reporting it as dead.
     """
     remaining_s = min(remaining_s, MAX_PARK_S + ANSWER_MARGIN_S)
     wait_s = min(

@@ -143,7 +143,7 @@ class Problem(Value):
 
     @property
     def serves(self) -> bool | None:
-        """Whether only a serving master reports this problem; None if any node might.
+        """Whether this error shows that its sender is master; None if any node might send it.
 
         A denial gives True, "not-master" False, and "overloaded" None.
         """
@@ -347,9 +347,10 @@ def _read_renewal(value: Any) -> float | str:
 
 
 class ReturnRequest(Value):
-    """Return the seats of these ids, at most ``MAX_IDS``; the ids cannot take seats again.
+    """The request to free the seats of these checkout ids, at most ``MAX_IDS`` of them.
 
-    ``idle`` has the ids whose user was idle for too long, for the server's events.
+    A returned id cannot take seats again. ``idle`` has the ids that are returned because their user
+    was idle; the server records that reason in its events.
     """
 
     name: ClassVar[str] = "return"
@@ -416,7 +417,10 @@ def encode(request: Request, parking: Parking | None = None) -> HttpRequest:
 
 
 def decode(request: Request, answer: Answered) -> Reply:
-    """Return the reply to ``request``. Disowns a malformed answer, and raises InvalidReplyError."""
+    """Parse a node's HTTP answer to ``request``.
+
+    A malformed answer raises InvalidReplyError, and the connection that brought it is dropped.
+    """
     try:
         return _read_reply(request, answer)
     except InvalidReplyError:

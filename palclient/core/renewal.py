@@ -92,10 +92,11 @@ def _renew(
 
 
 def _relax(policy: RetryPolicy, left_s: float) -> RetryPolicy:
-    """Return a policy that waits longer for the master before it also asks the other nodes.
+    """Return the retry policy for a renewal, which gives a slow master more time to answer.
 
-    It waits an eighth of ``left_s``, the time that the leases have left, and 5 s at most. Asking
-    the other nodes takes two new connections, and all clients of a busy master would do so at once.
+    The other nodes are asked only after an eighth of ``left_s``, the time until the leases end, or
+    after 5 s if that is sooner. Otherwise all clients of a busy master would open connections to
+    the other two nodes at once.
     """
     relaxed = policy.relaxed()
     return replace(relaxed, stagger_s=max(relaxed.stagger_s, min(LONGEST_ATTEMPT_S, left_s / 8)))
@@ -189,7 +190,7 @@ def _claim(
 
 
 def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -> Flow[None]:
-    """Repeat returns until a master confirms them, or until no server can hold the seats."""
+    """Send the queued returns until a master confirms them, or their seats must have expired."""
     while True:
         ids = leases.pending_returns(now)
         if not ids:

@@ -157,10 +157,10 @@ def _read_entry(value: Any) -> str:
 
 
 def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
-    """Return what each node reports of itself, or why it is ``unreachable``.
+    """Ask all nodes for their status; a node that does not answer is shown as ``unreachable``.
 
-    Raises TriadUnavailable only if no master has answered in a quarter of the time, and
-    ``context.on_silence`` then says that other servers are to be asked.
+    If no master has answered after a quarter of ``timeout_s``, ``context.on_silence`` is called. If
+    it returns True, the settings name other servers now, and TriadUnavailable is raised.
     """
     topology = context.knowledge.topology
     http = encode(StatusRequest())
@@ -205,7 +205,11 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
 def _note_silence(
     context: RequestContext, found: Iterable[NodeStatus], open_ids: Iterable[int], now: float
 ) -> Flow[float]:
-    """Call ``on_silence`` unless a master has answered; return when to do so again, or raise."""
+    """Check for changed settings while no node in ``found`` has reported that it is master.
+
+    If ``context.on_silence`` returns True, cancels the calls ``open_ids`` and raises
+    TriadUnavailable. Otherwise returns the instant of the next check.
+    """
     if context.on_silence is None or any(each.is_serving for each in found):
         return inf
     if context.on_silence():
@@ -275,10 +279,10 @@ def _make_unreachable(
 
 
 def _find_master(nodes: tuple[NodeStatus, ...]) -> NodeStatus | None:
-    """Return the status of the master with the highest term; None if there is none, or two.
+    """Return the status of the master with the highest term; None if no node is master.
 
-    Two entries of SERVERNAME that lead to the same server count as one master. If an entry leads to
-    another triad, that triad's master counts only if there is no other, since clients then use it.
+    The result is also None if two different servers are master in that term. If SERVERNAME mixes
+    servers of several triads, a master of the triad with the most answering nodes is preferred.
     """
     masters = [node for node in nodes if node.is_serving]
     triad = find_main_triad(nodes)
@@ -293,9 +297,8 @@ def explain_names(
 ) -> Flow[tuple[IdentityFinding, ...]]:
     """Find mistakes in SERVERNAME that may explain ``error``, add them to its advice, return them.
 
-    The node that answered last is asked for the names of its triad's servers. The timeout is short,
-    since the deadline of the failed request has already passed. If a node was overloaded, none is
-    asked.
+    To learn the right names, it sends a status request with a short timeout to the node that
+    answered last. That request is left out if any node has answered "overloaded".
     """
     topology = context.knowledge.topology
     by = now + LAST_EVENTS_S + ROUND_TRIPS * topology.round_trip_s
@@ -332,12 +335,12 @@ def _read_names(event: Event, cluster: str | None) -> tuple[str, ...]:
 def fetch_cluster(
     context: RequestContext, features: Mapping[str, str], *, now: float, timeout_s: float
 ) -> Flow[tuple[str, set[str]]]:
-    """Return the master's cluster id, and the features that it is licensed for among those asked.
+    """Return the master's cluster id, and which of the given features its license has.
 
-    ``features`` maps checkout ids without seats to a feature each, or to an empty text for none.
-    The request renews these ids: only a master answers a renewal, and a renewal needs no access
-    key. A status request would not do, since before the first election a server reports a cluster
-    id that is only provisional. Raises TriadUnavailable.
+    ``features`` maps unused checkout ids to the features to check; an empty name checks none. The
+    flow sends a renewal of these ids, since only a master answers a renewal, and it needs no access
+    key. A status request could give the provisional cluster id that a server has before its first
+    election. Raises TriadUnavailable.
     """
     named = {key: name for key, name in features.items() if name}
     request = RenewRequest(ids=tuple(features), features=named)
@@ -490,7 +493,7 @@ def merge_pools(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
 def fetch_usage_page(
     context: RequestContext, *, after: int, now: float, deadline: float, once: bool
 ) -> Flow[UsagePage]:
-    """Return a page of the usage report. See ``ask_master`` for ``deadline`` and ``once``.
+    """Ask the master for one page of the usage report, until the instant ``deadline``.
 
     Raises:
         TriadUnavailable: No master answered in time.

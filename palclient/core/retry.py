@@ -76,10 +76,11 @@ class RetryPolicy(Value):
         *,
         elapsed_s: float = 0.0,
     ) -> float:
-        """Return the delay before a node is asked again after ``failures`` (from 1) in a row.
+        """Return the seconds to wait before asking a node that has failed ``failures`` times.
 
-        ``elapsed_s`` is the age of the request. ``luck`` is the older name of ``random``; one of
-        them is required. Raises ConfigError if ``wait`` fails.
+        ``elapsed_s`` is the time since the request began. ``random`` supplies the jitter; ``luck``
+        is its older name, and one of the two is required. Raises ConfigError if the policy's
+        ``wait`` strategy raises an error.
         """
         random = random or luck
         if random is None:
@@ -107,7 +108,8 @@ class RetryPolicy(Value):
     def relaxed(self) -> RetryPolicy:
         """Return the policy for background requests, which gives a busy master more time.
 
-        The other nodes are asked only when the master's answer is ``probe_s`` late.
+        The client waits at least ``probe_s`` seconds for the master before it also asks other
+        nodes.
         """
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))
 

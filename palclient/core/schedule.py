@@ -34,7 +34,8 @@ class Schedule:
     def due(self, now: float) -> Iterator[int]:
         """Yield the nodes that may be asked at ``now``.
 
-        Each node is checked only when its turn comes, so `note_asked` for one may delay the next.
+        The nodes are checked lazily. If the caller asks a yielded node and calls `note_asked`, the
+        following nodes may no longer be due.
         """
         for node in self._list_eligible(now):
             if self._get_due_at(node) <= now:
@@ -67,7 +68,7 @@ class Schedule:
         self._alone, self._alone_until = node, until
 
     def ask_others(self, now: float) -> None:
-        """Stop asking one node alone, and allow the next node that was not asked yet at once."""
+        """End the wait for the first node, so that the search may ask a further node at ``now``."""
         self._alone_until = min(self._alone_until, now)
         self._more_at = now
 

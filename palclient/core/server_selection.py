@@ -53,7 +53,7 @@ SILENCE_S, SILENCE_POLL_S = 1.0, 0.1
 
 
 class RequestContext(Value):
-    """What a flow needs to send requests for a client: its route, knowledge and retry policy.
+    """What a flow needs to send requests: the route, the known master, and the retry policy.
 
     Attributes:
         ttl_s: The ttl of the client's leases, in seconds; None while none is known.
@@ -106,7 +106,7 @@ class Served(Value):
         node: The master's index in SERVERNAME.
         sent_at: When the answered request was sent.
         now: When the answer came.
-        ids: The checkout ids that a renewal or return has named, which may be only the first part.
+        ids: The checkout ids that were sent in a renewal or return. A long list may have been cut.
         may_have_acted: Another copy of the request was sent and not answered, so a node may still
             carry it out.
     """
@@ -217,7 +217,10 @@ class MasterSearch:
     # --- where to ask next ---
 
     def next_step(self, now: float) -> Step:
-        """Return the step that asks each node that is due and is not already being asked."""
+        """Return the `Step` that sends the request to each node whose turn has come.
+
+        A node that still has to answer an earlier call is skipped.
+        """
         self._suspect_late_master(now)
         start: list[Call] = []
         if now < self.deadline:
@@ -293,8 +296,8 @@ class MasterSearch:
     def _take_master_term(self, node: int) -> int | None:
         """Return the term in which this node is thought to be master; None if it is not.
 
-        Either the client knows the node as master, or another node has just named it. The latter
-        counts for one request only.
+        A node is thought to be master if the client's topology says so, or if another node has just
+        named it as master. Such a hint is cleared here, so it applies to one request only.
         """
         topology = self.context.knowledge.topology
         if topology.master == node:
@@ -371,9 +374,10 @@ class MasterSearch:
         return None
 
     def _is_hurried_repetition(self, attempt: Attempt) -> bool:
-        """Return whether this attempt repeated a failed one too shortly before the deadline.
+        """Return whether this attempt retried a failed node with almost no time left.
 
-        Its timeout says nothing about the node, and would hide the earlier failure in the error.
+        Such an attempt times out whatever the node's state. It is left out of the error message,
+        which then shows the node's earlier, real failure.
         """
         has_failed = self.nodes[attempt.call.node].failures > 0
         return has_failed and not self._is_late(attempt, self.deadline)
@@ -440,7 +444,7 @@ class MasterSearch:
         return None
 
     def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
-        """Ignore a reply, and ask its sender again after the usual interval."""
+        """Log a reply as a failed attempt, and plan to ask its sender again after ``probe_s``."""
         self._note(attempt, now, outcome, detail, answered=True)
         self.schedule.ask_again(attempt.call.node, now + self.context.policy.probe_s)
         self.schedule.ask_others(now)
@@ -502,10 +506,10 @@ class MasterSearch:
         self.schedule.ask_alone(node, until=at + self._late_s)
 
     def _follow_hint(self, problem: Problem, now: float) -> bool:
-        """Turn to the master that a "not-master" answer names; return False if that is useless.
+        """Plan to ask the master that a "not-master" answer names; return whether it is planned.
 
-        It is useless if that master has failed or is late, which the answering node does not know
-        yet. It is also useless if that master is being asked, or was asked a moment ago.
+        It is not planned if this search has seen that master fail or answer late, is still waiting
+        for its answer, or has followed a hint to it a moment ago.
         """
         term = problem.sender.term
         target = self.context.knowledge.topology.node_of(problem.master)
@@ -556,7 +560,7 @@ class MasterSearch:
 
     @property
     def _silent_at(self) -> float:
-        """The instant from which on ``on_silence`` is called, to look for changed settings.
+        """The instant at which a search that finds no master starts to check for changed settings.
 
         That is at once if all nodes have failed, and otherwise after `SILENCE_S` at the latest.
         """
@@ -566,9 +570,10 @@ class MasterSearch:
         return self.began + min(SILENCE_S, (self.deadline - self.began) / STAGGERS)
 
     def _is_redirected(self, now: float) -> bool:
-        """Return whether the settings have changed, so that this search should be given up.
+        """Return whether the client's settings have changed, so that this search should end.
 
-        The same servers may have a new route, or ``on_silence`` may have found other servers.
+        That is so if the client has a new route to the same servers, or if the callback
+        ``on_silence`` reports that the settings name other servers.
         """
         context = self.context
         if context.update() is not context:

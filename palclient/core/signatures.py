@@ -1,8 +1,8 @@
 """Accept only answers signed by a server that the application's publisher has licensed.
 
-Each request has a nonce; the answer is signed together with it (``docs/reference/signatures.md``).
-The chain: the publisher's key signs the lines of the license, these name the keys of the servers,
-and a server's key signs the answer. Whatever does not fit counts as no answer.
+The publisher's key signs the lines of the license. These lines name the servers' keys. A server's
+key signs each answer together with the random nonce of its request. An answer that fails any of
+these checks is treated as if it had not come. See ``docs/reference/signatures.md``.
 """
 
 from __future__ import annotations
@@ -73,12 +73,11 @@ class SignedLicense(Value):
     ) -> Answered | str:
         """Return a server's answer without the results for features that its license lacks.
 
-        If the license has none of the request's features, return the reason as text instead. Even a
-        denial is then ignored, since another server may have the feature.
+        ``features`` maps each checkout id of the request to its feature. If the license has none of
+        these features, the result is a text that says so, and the answer must be ignored.
 
-        ``features`` maps each checkout id of the request to its feature. For a request without ids,
-        such as a status, the license must have one of the features in ``used``: those that licensed
-        servers have served to this client before.
+        For a request that names no feature, the license must have one of the features in ``used``,
+        unless that is empty. ``used`` has the features that this client has been served before.
         """
         foreign = {key for key, name in features.items() if name not in self.seats}
         if len(foreign) < len(features):
@@ -122,9 +121,9 @@ class Verifier:
     """Checks answers against the publisher's keys, and remembers the licenses of the servers.
 
     Args:
-        read_license: Returns what the publisher has signed of a license file; None for nothing.
+        read_license: Parses a license file, and returns its signed part; None if nothing is signed.
         verify: Given a public key, a signature and a text, returns whether they fit.
-        today: Returns the local day, with which licenses end.
+        today: Returns today's date, to check whether a license has expired.
     """
 
     def __init__(

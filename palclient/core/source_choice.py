@@ -124,10 +124,11 @@ def read_answer(error: PalError | None) -> Answer | None:
 def choose_refusal(
     of_file: LocalLicenseRefused | None, of_trial: LocalLicenseRefused | None, answer: Answer | None
 ) -> LocalLicenseRefused | None:
-    """Return which local refusal to report when no source gave seats: the license's or the trial's.
+    """Choose which error to show when no source gave seats: the license file's or the trial's.
 
-    The trial's refusal is reported only if the user has bought nothing. If the servers were silent,
-    the site may have bought seats, and "the trial has ended" would mislead.
+    The trial's error is preferred only if nothing suggests that the user has bought a license. If
+    the servers did not answer, for example, they may have seats for the user, and "the trial has
+    ended" would mislead.
     """
     may_have_bought = answer is Answer.SILENT or (of_file and of_file.cause not in _NOTHING_BOUGHT)
     return of_file if may_have_bought else of_trial or of_file

@@ -81,7 +81,11 @@ class Topology(Value):
 
     @property
     def order(self) -> tuple[int, ...]:
-        """The order in which to ask: the master, then as in SERVERNAME, a failed master last."""
+        """The nodes in the order in which to ask them.
+
+        The known master is first, and a master that has failed is last. The other nodes keep their
+        order in SERVERNAME.
+        """
         nodes = range(len(self.nodes))
         return tuple(sorted(nodes, key=lambda node: (node != self.master, node == self.claimant)))
 
@@ -130,7 +134,7 @@ class Topology(Value):
 
 
 def new_topology(servername: ServerName) -> Topology:
-    """Return the initial topology: entry n of SERVERNAME is assumed to have role n."""
+    """Return the topology before any answer, with the roles assumed from SERVERNAME's order."""
     roles = ROLES if servername.is_triad else (None,)
     return Topology(
         nodes=tuple(
@@ -248,9 +252,10 @@ def _with_batch(topology: Topology, batch: BatchSize) -> Topology:
 def _with_cluster(topology: Topology, answer: NodeAnswered) -> Topology:
     """Return the topology updated by the cluster id in an answer.
 
-    The first id that the client sees is adopted. Another id replaces it once two nodes report it,
-    or the only node does, and the master and the terms are then forgotten. So one wrong entry of
-    SERVERNAME cannot make the client leave its triad.
+    The first id that the client sees is adopted. In a triad, another id replaces it only when two
+    nodes report that id, so that one wrong entry of SERVERNAME cannot make the client leave its
+    triad. With a single server, one report is enough. The known master and terms are then
+    forgotten.
     """
     cluster = answer.sender.cluster
     if topology.cluster is None:
@@ -331,8 +336,8 @@ class Knowledge:
         on_cluster_replaced: Called when another cluster answers at the triad's addresses.
         on_nodes_changed: Called when an answer tells something new about its sender.
 
-    ``heard`` has, for each node that was asked, the cluster for which it last answered, and whether
-    as master. The cluster is None after a failure.
+    ``heard`` maps each node that was asked to a pair: the cluster id in its last answer, and
+    whether it answered as master. The cluster id is None if the last request failed.
     """
 
     __slots__ = (
@@ -365,8 +370,9 @@ class Knowledge:
     def is_superseded(self) -> bool:
         """Whether no node of the known cluster answers, while a master of another cluster does.
 
-        One node is not enough to replace the cluster id. But a new process would use that master,
-        as after a triad was replaced by a single server under one of its names.
+        For example, a triad was replaced by a single server under one of its three names. The
+        topology keeps the old cluster id, since only one node reports the new id. The client uses
+        this property to start afresh with the new server.
         """
         heard, topology = list(self.heard.values()), self.topology
         is_gone = all(cluster != topology.cluster for cluster, _ in heard)

@@ -4,8 +4,8 @@ A renewal is sent after a third of the ttl at the latest. If the master has just
 the ttl must cover the failover, one unanswered attempt at the old master, two requests to the other
 nodes, and the time that the new master needs for the renewals of all clients.
 
-With a ttl of 60 s, 38.8 s are left, allowing for a slow clock. The attempt takes 5 s and the other
-two steps 1 s each, so the failover may take up to 31.8 s.
+With a ttl of 60 s, 38.8 s are left, allowing for a slow clock. The unanswered attempt takes 5 s,
+the two requests 1 s, and the renewals 1 s. So the failover may take up to 31.8 s.
 """
 
 from __future__ import annotations
@@ -61,9 +61,9 @@ def check_fit(
 ) -> Flow[None]:
     """Call ``on_too_short`` if the leases' ttl is too short to outlast a failover. Checks once.
 
-    The failover time comes from the master's status. That is requested only after the same master
-    has served for a third of a ttl: a short-lived process saves the request, and a new master has
-    more urgent work.
+    The failover time comes from the master's status. The status is requested only after one master
+    has served for a third of a ttl. So a short-lived process never sends that request, and a newly
+    elected master is not burdened with it.
 
     Args:
         leases: The leases of the client.
