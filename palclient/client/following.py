@@ -287,7 +287,9 @@ class FollowingCall:
                 describe_redirect(former, settings, why.rstrip(".:")),
             )
         else:
-            route, advice = former, describe_redirect(former, settings)
+            is_late = is_new and answer is not None and answer.error is None
+            late = "which serves, but this call had no time left to go there" if is_late else None
+            route, advice = former, describe_redirect(former, settings, late)
         yield from explain_error(error, route, settings)
         error.advice = f"{advice}{error.advice}"
         return error

@@ -65,7 +65,10 @@ class ServerlessUse(Protocol):
         """
 
     def forget(self) -> None:
-        """Unlock the loan for other programs, without recording the time of use in its file."""
+        """Unlock the loan for other programs, without recording the time of use in its file.
+
+        It takes no lock, since the garbage collector calls it.
+        """
 
 
 class LeaseTable:
@@ -133,7 +136,7 @@ class LeaseTable:
             return [*self._records.values(), *(use.record for use in self.list_uses())]
 
     def list_uses(self) -> list[ServerlessUse]:
-        """Return the `ServerlessUse` of each lease that has a loan, local license or trial."""
+        """Return the `ServerlessUse` of each lease that has one. Takes no lock."""
         return list(self._uses.values())
 
     def find_use(self, lease_id: str) -> ServerlessUse | None:

@@ -968,3 +968,35 @@ def test_typed_servers_count_until_they_are_saved_or_the_file_changes(day, monke
         restore()
     day.office.wait(2 * TTL_S)
     assert (lease.valid, day.old.in_use()) == (end != "none", end != "none")
+
+
+def test_a_lost_lease_keeps_no_seat_of_a_lost_feature_where_one_name_of_three_answers(day):
+    day.admin.rename()
+    lease = day.checkout()
+    for name in day.admin.names[1:]:
+        del day.office.hosts[name]
+    sell(day, day.old, Feature("G", seats=1))
+    day.office.wait(3 * TTL_S)
+    assert (lease.valid, sum(day.admin.count_seats(day.old).values())) == (False, 0)
+
+
+def test_a_call_without_the_time_to_follow_says_so(day):
+    day.checkout().checkin()
+    day.admin.move(ONE).take("theirs", for_s=3600)
+    day.old.is_off = True
+    with pytest.raises(SeatsTaken):
+        day.checkout()
+    day.office.wait(10)
+    with pytest.raises(TriadUnavailable, match="no time left to go there"):
+        day.checkout(timeout=0.003)
+
+
+def test_new_servers_that_fall_silent_are_not_asked_once_for_each_feature(day, monkeypatch):
+    sell(day, day.old, *(Feature(name, seats=1) for name in "ABC"))
+    for name in "ABC":
+        day.office.keep(day.client.checkout(name))
+    sell(day, day.admin.move(ONE), *(Feature(name, seats=1) for name in "ABC"))
+    lose_grants(monkeypatch, day.admin.names[0])
+    day.old.is_off = True
+    day.office.wait(TTL_S * 0.8)
+    assert sum(day.admin.count_seats(day.admin.site).values()) == 1
