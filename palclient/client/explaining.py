@@ -1,4 +1,4 @@
-"""Add to an error what no server knows: this computer's settings, and this process's seats."""
+"""Add advice to errors, from this computer's settings and the seats that this process holds."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from palclient.transport import is_urgent
 
 
 def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[None]:
-    """Add to the advice of a failed request what this computer knows about the cause.
+    """Add to ``error.advice`` the likely cause of a failed request, if it is on this computer.
 
-    That may be a wrong entry of SERVERNAME, a user's INI file that hides the site's, a malformed
-    access key, or seats of the full pool that this process holds itself.
+    The cause may be a wrong entry of SERVERNAME, a user's INI file that overrides the site-wide
+    one, or a malformed access key. For a full pool, it may be that this process holds seats itself.
     """
     config = settings.config or route.config
     if isinstance(error, TriadUnavailable):
@@ -42,10 +42,11 @@ def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[Non
 
 
 def describe_redirect(former: Route, settings: Settings, why: PalError | str | None = None) -> str:
-    """Return a message that says why the client still uses the route ``former`` after a redirect.
+    """Return a message on why the client keeps its route ``former`` though its settings changed.
 
-    ``why`` is the error of the newly named servers, by default their latest, or a phrase. The
-    result is empty if the settings are valid and still name the servers of ``former``.
+    ``why`` is the reason to give: a phrase, or the error of the newly configured servers. By
+    default it is the last error of these servers. The result is empty if the settings are valid and
+    still name the servers of ``former``.
     """
     route = settings.route
     if route is None or route.address == former.address:

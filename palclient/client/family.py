@@ -76,11 +76,12 @@ class Family:
         warns: bool = True,
         checks: bool = False,
     ) -> Route:
-        """Return the route for a configuration. Blocks; raises ConfigError.
+        """Return the route for a configuration, creating it if needed. Blocks; raises ConfigError.
 
-        Equal settings give the same object, so ``is`` tells whether settings have changed. If the
-        access key is malformed and the servers are unchanged, the ``former`` route's key stays.
-        With ``checks``, an unusable file of trusted certificates is an error.
+        Equal settings give the same object, so comparing routes with ``is`` tells whether settings
+        have changed. ``former`` is the route used so far: its access key is kept if ``config`` has
+        the same servers and a malformed key. With ``warns``, ignored settings are reported. With
+        ``checks``, an unusable file of trusted certificates is an error.
         """
         address = connector.find_address(config)
         if config.key_warning and former is not None and former.address == address:
@@ -101,7 +102,7 @@ class Family:
             return self._routes.setdefault(name, route)
 
     def renew_route(self, route: Route) -> Route:
-        """Return a route with the same settings that, like a new process, knows no cluster yet."""
+        """Return a route with the settings of ``route`` that knows no master or cluster id yet."""
         name = _name_route(route.address, route.config)
         with self.lock:
             if (latest := self._routes.get(name, route)) is route:
@@ -122,7 +123,8 @@ class Family:
     def report(self, event: Event, concerns: Callable[[Any], bool] | None = None) -> None:
         """Log an event, and pass it to the listeners. Does not block.
 
-        For an event that names no lease, ``concerns`` selects the sessions whose leases hear it.
+        An event such as a change of master belongs to no single lease. For such an event,
+        ``concerns`` takes a session and returns whether the listeners of its leases get the event.
         """
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
         self.wake_waiters()
@@ -147,7 +149,7 @@ class Family:
                 route.close()
 
     def forget(self) -> None:
-        """In a forked child: replace the inherited condition, and drop the parent's connections."""
+        """In a forked child: drop the parent's connections, and replace its condition variable."""
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         for route in self.list_routes():

@@ -56,10 +56,11 @@ MOST_FOLLOWED = 3
 
 
 class Lead(NamedTuple):
-    """The result of following the settings: the session to ask, and its servers' cluster id.
+    """The session that a client is to use after reading its settings, and that cluster's id.
 
-    A server can claim any cluster id, so an equal id alone does not prove that it has a lease's
-    seat. ``unlicensed`` lists the leases' features for which it has shown no signed license.
+    ``unlicensed`` lists the features of the client's leases for which these servers have shown no
+    signed license. Any server can claim a cluster id, so a lease of such a feature does not count
+    as having its seat there, even if its grant has the same id.
     """
 
     session: Session
@@ -67,17 +68,17 @@ class Lead(NamedTuple):
     unlicensed: Collection[str] = ()
 
     def has_seat_of(self, record: LeaseRecord) -> bool:
-        """Return whether these servers have granted or lent the seat that a lease has."""
+        """Return whether the seat of the lease ``record`` is from the cluster ``self.cluster``."""
         grant = record.grant
         is_theirs = not grant.is_local and grant.cluster == self.cluster
         return is_theirs and grant.feature not in self.unlicensed
 
 
 def look(session: Session, settings: Settings, timeout_s: float, since: float) -> Flow[Lead]:
-    """Return the session to ask by the latest settings, which may name other servers.
+    """Return the session for the servers that ``settings`` name now.
 
-    That is ``session`` itself if the servers are the same, if the new ones would turn TLS off, or
-    if no master answers there. Such a failure is kept in ``Route.answer``, and logged once.
+    This is `choose_session`, except that it stays with ``session`` if the new settings would turn
+    TLS off, or if no master answers at the new servers. The first such failure to answer is logged.
     """
     route = settings.route
     if route is None or not session.route.may_lead_to(route):
@@ -94,11 +95,13 @@ def look(session: Session, settings: Settings, timeout_s: float, since: float) -
 def choose_session(
     session: Session, settings: Settings, route: Route, timeout_s: float, since: float = inf
 ) -> Flow[Lead]:
-    """Return the session that is to use ``route``, after asking its master for the cluster id.
+    """Return the session through which the client is to reach the servers of ``route``.
 
-    If ``route`` leads to the servers of ``session``, that session switches to it. Otherwise the
-    route gets its own session. Raises TriadUnavailable if no master answers; a failure that was
-    noted after the instant ``since`` is raised again without a new request.
+    Their master is asked for its cluster id. If that is the cluster of ``session``, then
+    ``session`` switches to ``route``. Otherwise ``route`` gets a session of its own.
+
+    Raises TriadUnavailable if no master answers. If an earlier request for the id has failed after
+    the time ``since``, its error is raised and no new request is sent.
     """
     if route is session.route:
         return Lead(session)
@@ -127,7 +130,8 @@ def choose_session(
 def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
     """Ask the master on a route for its cluster id, or reuse an answer of the last 4 s.
 
-    Raises TriadUnavailable. A failure after the instant ``since`` is raised without asking again.
+    Raises TriadUnavailable if no master answers. If an earlier request for the id has failed after
+    the time ``since``, its error is raised and no new request is sent.
     """
     answer, now = route.answer, monotonic()
     if answer is None or not (_is_serving(route) or answer.at > since):
@@ -152,7 +156,10 @@ def _is_serving(route: Route) -> bool:
 
 
 def take_new_key(record: LeaseRecord) -> Flow[bool]:
-    """Read a lease's settings; if only the access key has changed, use it and return True."""
+    """Read a lease's settings again; return True if the lease now uses a new access key.
+
+    If other settings, such as the servers, have changed too, the lease is left as it is.
+    """
     session, settings = record.origin.session, record.origin.settings
     yield from settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
     former, route = session.route, settings.route
@@ -164,7 +171,10 @@ def take_new_key(record: LeaseRecord) -> Flow[bool]:
 
 
 def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow[None]:
-    """Send the checkout of a `Move`, and give its lease the granted seats. Raises PalError."""
+    """Ask servers for new seats for the running lease ``move.record``, and switch it to them.
+
+    With ``queues``, the request takes a place in the queue of a full pool. Raises PalError.
+    """
     record, target = move.record, move.target
     former = record.origin.session.route
 
@@ -181,15 +191,15 @@ def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow
 
 
 class FollowingCall:
-    """One call of the application to the servers, which tries changed settings before it fails.
+    """Runs an operation such as a checkout; if it fails, repeats it with changed settings.
 
     Attributes:
-        session: The session to ask now.
-        limits: What is left of the call's time.
-        record: The lease that the call is about, if any. If the call goes to another session whose
-            servers have the lease's seat, the lease goes along.
-        may_go: Given the cluster id of other servers, returns whether the call may go there; None
-            allows all.
+        session: The session whose servers are asked now.
+        limits: The time that the operation has left.
+        record: The lease that the operation is about, if any. If the operation switches to another
+            session of the cluster that has the lease's seat, the lease moves there too.
+        may_go: Takes the id of a newly configured cluster, and returns whether the operation may be
+            repeated there. None allows every cluster.
     """
 
     def __init__(
@@ -211,7 +221,10 @@ class FollowingCall:
         self._asked = session.route
 
     def on_silence(self) -> bool:
-        """Have the settings read; return whether they name servers to which the call can go."""
+        """Return whether to stop waiting for the present servers, and try newly configured ones.
+
+        This is called while no master answers. It also starts a background read of the INI files.
+        """
         if self._settings.may_leave(self.session.route):
             self.session.follower.start(self._settings)
         route = self._settings.route
@@ -254,7 +267,11 @@ class FollowingCall:
             )
 
     def _follow(self, timeout_s: float, asked_at: float) -> Flow[bool]:
-        """After a failure, read the settings and pick a session; return whether to try again."""
+        """Read the settings after a failed request; return whether to repeat the request.
+
+        If the settings name other servers that answer, ``self.session`` becomes their session.
+        ``asked_at`` is when the failed request began.
+        """
         session, settings, record, began = self.session, self._settings, self.record, monotonic()
         has_left, self._has_left = self._has_left, False
         yield from settings.read_flow(timeout_s or READ_S)
@@ -271,10 +288,10 @@ class FollowingCall:
         return has_left or self.session.route is not self._asked
 
     def _explain(self, error: PalError, asked_at: float) -> Flow[PalError]:
-        """Return the error that the failed call raises, with advice about the settings.
+        """Return the error to raise for a failed operation, with advice about the settings added.
 
-        If the settings name other servers that have failed too, it is their error, as a new process
-        would get it.
+        Usually that is ``error``. But if the settings now name other servers, and these have failed
+        too since the time ``asked_at``, the error of the new servers is returned.
         """
         former, settings = self.session.route, self._settings
         route = settings.route
@@ -298,9 +315,9 @@ class FollowingCall:
 class Follower:
     """Reads the settings again while a session's servers fail, and moves leases to new servers.
 
-    It runs on the renewal thread, as long as a lease gets no seat or a caller gets no answer.
-    ``settings`` are those of the session's latest call or lease. They are read for an unanswered
-    return, which has no lease and so no settings of its own.
+    It runs on the session's renewal thread, as long as a lease gets no seat or the application
+    waits for an answer. Each lease has settings of its own. The attribute ``settings`` is for
+    unanswered returns, whose leases are gone: it holds the settings that the session used last.
     """
 
     def __init__(self, session: Session) -> None:
@@ -315,9 +332,10 @@ class Follower:
         self._moves: dict[str, Move] = {}
 
     def start(self, urgent: Settings | None = None) -> None:
-        """Start to read the settings in the background, or wake that loop. Does not block.
+        """Start the background loop that reads the settings again, or wake it. Does not block.
 
-        ``urgent`` are the settings of a caller who is waiting for an answer; they are read soon.
+        If the application is waiting for an answer, pass its settings as ``urgent``. They are then
+        read within about a second, instead of 4 s.
         """
         session = self._session
         with session.family.lock:
@@ -332,10 +350,10 @@ class Follower:
                     self._wake = run.wake
 
     def note_unanswered(self) -> bool:
-        """Have the settings read again, since a request in the background has got no answer.
+        """Start a read of the settings, since a background request such as a return got no answer.
 
-        Nothing is read if the client has already left these servers for others. As an
-        ``on_silence`` callback it returns False, so that the request goes on.
+        Nothing is read if the client's new checkouts already go to other servers. The result is
+        always False, which tells the unanswered request to keep trying.
         """
         settings = self.settings
         if settings is not None and not settings.is_fixed and self._wake is None:
@@ -363,7 +381,7 @@ class Follower:
                 self._wake = None
 
     def _list_waiting(self) -> dict[Settings, list[LeaseRecord]]:
-        """Return the leases that get no seat, grouped by the settings that are to be read."""
+        """Return the settings that must be read again, each with its leases that get no seat."""
         leases = self._session.leases
         for record in self._waiting:
             if not leases.lacks_seat(record):
@@ -386,9 +404,9 @@ class Follower:
             move.close()
 
     def _follow(self, settings: Settings, records: list[LeaseRecord], since: float) -> Flow[float]:
-        """Read the settings, and move these leases if other servers are named and give seats.
+        """Read ``settings`` again; if they name other servers, try to move ``records`` there.
 
-        Returns the longest time that may pass before the next attempt, in seconds.
+        Returns how many seconds may pass at most before this is tried again.
         """
         session = self._session
         yield from settings.read_flow(READ_S)
@@ -404,9 +422,10 @@ class Follower:
         return inf
 
     def _move_leases(self, lead: Lead, records: list[LeaseRecord]) -> Flow[float]:
-        """Ask the newly named servers for a seat for each of these leases.
+        """Ask the servers of ``lead.session`` for a seat for each lease in ``records``.
 
-        Returns the longest pause, in seconds, after which a lease still has its place in a queue.
+        Returns within how many seconds they must be asked again, so that no lease loses its place
+        in their queue. That is infinite if no lease is in a queue.
         """
         leases, pause_s, denials = self._session.leases, inf, dict[object, PalError]()
         for record in filter(leases.lacks_seat, records):
@@ -450,7 +469,10 @@ class Follower:
 
 
 def _is_silence(error: PalError) -> bool:
-    """Return whether an error says that no master answered. An unsigned answer is no silence."""
+    """Return whether an error says that no master answered.
+
+    The result is False if a server did answer, but without a valid signature.
+    """
     if not isinstance(error, TriadUnavailable):
         return False
     return all(each.outcome != Outcome.NOT_SIGNED.value for each in error.probes)

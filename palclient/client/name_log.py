@@ -21,7 +21,10 @@ class NameLog:
             self._write(compare_answers(topology))
 
     def check_silent(self, findings: Iterable[IdentityFinding]) -> None:
-        """Log each silent entry of SERVERNAME if the triad knows that server by another name."""
+        """Warn of SERVERNAME entries that do not answer and are probably misspelled or outdated.
+
+        These are the ``findings`` in which the rest of the triad knows that server by another name.
+        """
         self._write(each for each in findings if each.mismatch is Mismatch.OTHER_NAME)
 
     def _write(self, findings: Iterable[IdentityFinding]) -> None:

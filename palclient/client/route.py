@@ -1,4 +1,4 @@
-"""One way to license servers: their names, with TLS or without, a proxy, and an access key."""
+"""`Route`, how a client reaches its servers: their names, TLS, a proxy and an access key."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Address(NamedTuple):
 
 
 class MasterAnswer(NamedTuple):
-    """The cluster id that a route's master reported at the instant ``at``, or the error instead."""
+    """The result of asking a master for its cluster id: the id or the error, and the time."""
 
     at: float
     cluster: str = ""
@@ -56,10 +56,11 @@ class MasterAnswer(NamedTuple):
 
 
 class Route:
-    """The transport to the servers of one configuration, and what is known of these servers.
+    """Sends requests to the servers of one configuration, and keeps what is known about them.
 
-    It is an ``AnyTransport`` itself, which adds the access key. So a key goes only to the servers
-    that were configured together with it. The route of `UNSET` has no transport.
+    A route wraps a transport, and adds the access key to the requests. So a key is sent only to the
+    servers that were configured together with it. A client without configured servers has a
+    placeholder route (`UNSET`) without a transport.
 
     ``answer`` is the result of the latest request for these servers' cluster id. A client sends
     that request when its settings have changed to this route.
@@ -84,7 +85,11 @@ class Route:
         on_master: Callable[[Knowledge, MasterChanged], None],
         on_cluster: Callable[[Knowledge], None],
     ) -> None:
-        """Begin with no knowledge of the servers, and have a new master or cluster id reported."""
+        """Forget what is known about the servers, and set the callbacks for later changes.
+
+        ``on_master`` is called when the master changes, and ``on_cluster`` when the cluster id
+        does.
+        """
         self.knowledge = knowledge = Knowledge(
             new_topology(self.config.servername),
             new_lock(),
@@ -110,7 +115,8 @@ class Route:
     def new_context(self, *, is_isolated: bool = False) -> RequestContext:
         """Return a ``RequestContext`` for sending requests over this route.
 
-        With ``is_isolated`` and publisher keys, the answers do not change what the client knows.
+        Set ``is_isolated`` for a request that is about no feature. If the client has publisher
+        keys, the answers then do not update its view of the master, term and cluster id.
         """
         context = RequestContext(
             knowledge=self.knowledge, policy=self._policy, random=draw_random, via=self
@@ -119,7 +125,7 @@ class Route:
 
     @property
     def last_sent(self) -> object:
-        """A marker that changes whenever a request may have been sent over this route."""
+        """A value that changes at each request on this route; compare it to see if one was sent."""
         return None if self._transport is None else self._transport.last_sent
 
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
@@ -147,11 +153,12 @@ class Route:
 
 
 def isolate(context: RequestContext) -> RequestContext:
-    """Return a context whose answers do not change what the client knows about its servers.
+    """Return a copy of ``context`` whose answers do not update the known master, term or cluster.
 
-    This is for requests about no feature, such as a usage report. With publisher keys, a server
-    that is licensed for any other feature can sign such an answer. If the client believed its term
-    or cluster id, it might ignore the real master. Without keys the context is returned as it is.
+    Use it for requests about no feature, such as a usage report. Any server with a license from the
+    publisher, for whatever feature, can sign the answer to such a request. A false term in that
+    answer could make the client ignore the real master. A client without publisher keys checks no
+    signatures, and gets ``context`` back unchanged.
     """
     if context.via.verifier is None:
         return context
@@ -161,7 +168,7 @@ def isolate(context: RequestContext) -> RequestContext:
 
 
 def draw_random() -> float:
-    """Return a random number in [0, 1) from the system, so that forked children differ."""
+    """Return a random number in [0, 1) from ``os.urandom``, which no forked child repeats."""
     return int.from_bytes(os.urandom(6)) / 2**48
 
 
@@ -191,7 +198,8 @@ class Connector:
     def connect(self, address: Address, *, checks: bool = False) -> AnyTransport:
         """Return a transport for an address. May read certificates; raises ConfigError.
 
-        An unusable file of certificates is an error only with ``checks``; else each call fails.
+        With ``checks``, an unusable CA file raises ConfigError here. Without it, the transport is
+        returned, and each request through it fails.
         """
         # Not when a request first fails: the cause may be that no file descriptor is left.
         import tenacity  # noqa: F401

@@ -1,6 +1,7 @@
-"""The leases of a client at one cluster of servers, with the route and the thread that keep them.
+"""`Session`: the leases of a client at one cluster, their route, and their renewal thread.
 
-It contains no policy. Longer operations are flows, which run on threads and event loops alike.
+The decisions, such as when to renew or retry, are made in ``palclient.core``. Methods that wait for
+a server are flows, so that ``Client`` and ``AsyncClient`` can both run them.
 """
 
 from __future__ import annotations
@@ -87,12 +88,12 @@ class Session:
 
     @property
     def transport(self) -> Route:
-        """The route, in its role as the transport through which a runner sends calls."""
+        """This session's route, under the name that a runner uses to send HTTP requests."""
         return self.route
 
     @property
     def config(self) -> Config:
-        """The configuration in force."""
+        """The configuration (SERVERNAME, TLS, proxy, access key) that this session uses now."""
         return self.route.config
 
     @property
@@ -123,7 +124,10 @@ class Session:
         )
 
     def list_records(self) -> list[LeaseRecord]:
-        """Return the leases of all of the client's sessions, with their sources up to date."""
+        """Return the lease records of all of the client's sessions.
+
+        A lease that has just run out is first moved to another source, if one is available.
+        """
         sessions = tuple(self.family.sessions)
         for each in sessions:
             each.leases.move_expired(monotonic())
@@ -131,7 +135,10 @@ class Session:
             return [record for each in self.family.sessions for record in each.leases.list_all()]
 
     def list_clusters(self) -> set[str]:
-        """Return the servers' cluster id; before any answer, the ids in the leases' grants."""
+        """Return a set with the cluster id of this session's servers.
+
+        If no server has answered yet, return the cluster ids in the grants of the session's leases.
+        """
         if (cluster := self.knowledge.topology.cluster) is not None:
             return {cluster}
         return {each.grant.cluster for each in self.leases.list_all() if not each.grant.is_local}
@@ -147,9 +154,10 @@ class Session:
         self.leases.claim_now()
 
     def submit(self, flow: Flow[None]) -> FlowRun[None] | None:
-        """Run a flow on the renewal thread; if that cannot start, close the flow and return None.
+        """Run a flow on the renewal thread. If that cannot start, close the flow and return None.
 
-        The flow must begin with ``yield Step()``, which is skipped here.
+        The flow must begin with an empty ``yield Step()``. This method advances it to that point,
+        so that its ``finally`` blocks run even if it is closed at once.
         """
         next(flow)  # a generator that is closed before its first step runs no ``finally``
         try:
@@ -167,7 +175,9 @@ class Session:
     ) -> RequestContext:
         """Return the ``RequestContext`` for a request that the application waits for.
 
-        With ``is_isolated`` and publisher keys, the answers do not change what the client knows.
+        ``on_silence`` is called while no master answers, and ends the request by returning True.
+        Set ``is_isolated`` for a request that is about no feature. If the client has publisher
+        keys, the answers then do not update its view of the master, term and cluster id.
         """
         ttl_s, route = self.leases.ttl_s, self.route
         context = RequestContext(
@@ -228,14 +238,21 @@ class Session:
         self._report(Acquired(lease_id=lease_id, grant=use.record.grant, lease_ref=ref(lease)))
 
     def find_sources(self, records: Sequence[LeaseRecord]) -> None:
-        """Let leases that are about to be lost go on with another source. Reads files."""
+        """Move leases that are about to be lost to a local license, loan or trial, if one fits.
+
+        This reads files, and also starts a background read of the settings.
+        """
         self.follower.start()
         for record in records:
             if record.origin is not None:
                 record.origin.move_without_request(record)
 
     def watch_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
-        """After a lease has changed its source or session: wake the threads, report ``events``."""
+        """Report ``events`` for a lease that has just moved, and wake the threads that watch it.
+
+        These are the renewal thread and the callers of ``wait_lost``. If the session was closed
+        meanwhile, the lease is returned.
+        """
         self._start()
         self._wake()
         for event in events:
@@ -271,7 +288,12 @@ class Session:
         return "" if record is None else record.grant.id
 
     def abandon_flow(self, checkout_id: str, *, may_be_taken: bool, can_wait: bool) -> Flow[None]:
-        """End a checkout that failed, and return the seats that a master may have granted."""
+        """End a checkout that failed, and return any seats that a master has granted to it.
+
+        ``may_be_taken`` says that a master may have granted seats, although no grant arrived. The
+        renewal thread sends the return. If the session has closed already, this flow sends it, but
+        only with ``can_wait``.
+        """
         if self.leases.remove(checkout_id) is not None or may_be_taken:
             self.returns.give_up(checkout_id)
         self.returns.requested.discard(checkout_id)
@@ -328,9 +350,10 @@ class Session:
         self.route.drop_connections()
 
     def keep(self) -> None:
-        """Put a retired session back into its family; do nothing for any other session.
+        """Put this session back into its family if `retire` has removed it as unused.
 
-        One thread may retire a session just after another thread has got it for a checkout.
+        A checkout calls this, since another thread may have retired the session just after the
+        checkout chose it.
         """
         if not self.is_retired:
             return
@@ -342,10 +365,10 @@ class Session:
                 process_exit.register(self)
 
     def close_flow(self, timeout_s: float = CHECKIN_S, *, is_followed: bool = False) -> Flow[None]:
-        """Return all seats in few requests, and stop the threads without waiting for them.
+        """Close all of the client's sessions: return their seats, and tell their threads to stop.
 
-        This closes the client's other sessions too. With ``is_followed``, the caller promises to
-        call `close_later` next, for the returns that are left.
+        The flow waits ``timeout_s`` seconds at most for the returns. ``is_followed`` says that the
+        caller will call `close_later` next, which goes on with the unconfirmed returns.
         """
         if self.is_foreign:
             return
@@ -387,7 +410,10 @@ class Session:
             self.transport.close()
 
     def close_later(self) -> bool:
-        """Start a thread for the returns that `close_flow` had no time for; say if one started."""
+        """Start a thread for the returns that were unconfirmed when `close_flow` ended.
+
+        Returns whether a thread was started.
+        """
         if self.returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
             with suppress(RuntimeError):

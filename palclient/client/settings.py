@@ -42,20 +42,21 @@ GONE_S = 10.0
 
 
 class Settings:
-    """A client's search for its configuration, and the latest usable result.
+    """Finds a client's settings in its INI files, and keeps the latest usable result.
 
-    `read_first` fixes the variables and the working directory. After it only the content of files
-    can change the result: of the INI files, and of the file of trusted certificates.
+    The environment variables and the working directory count as they were at `read_first`. After
+    that, only an edit of an INI file or of the file of trusted certificates changes the result.
 
     Attributes:
         search: The arguments of ``find_servername``.
         config: The latest configuration that was usable; None before the first.
         route: The route for that configuration.
-        current: The route on which new calls begin. It becomes ``route`` when a call or a lease
-            has been served there, so a redirect to servers that do not run yet breaks nothing.
+        current: The route on which new checkouts begin. After a redirect it stays the old route
+            until the new servers have served a request, since they may not be running yet.
         error: Why the latest read failed; None if it succeeded.
-        is_fixed: No file can change the route.
-        is_default: They belong to a client behind ``checkout``, whose sessions others use too.
+        is_fixed: The servers are from an argument or variable, and no file can change the route.
+        is_default: These settings belong to one of the clients that ``palclient.checkout`` creates.
+            Those clients share their sessions.
     """
 
     def __init__(self, search: Mapping[str, Any], connector: Connector, family: Family) -> None:
@@ -76,10 +77,11 @@ class Settings:
         self._gone_at: float | None = None
 
     def read_first(self, found: Config | None = None, typed: TypedServers | None = None) -> Route:
-        """Read the settings with the present variables; return their route. Raises ConfigError.
+        """Read the settings with the present environment variables, and return their route.
 
-        Blocks for reading files. ``found`` is the result of ``find_servername``, if the caller has
-        it. ``typed`` are servers from the dialog, which replace the files' until a file changes.
+        ``found`` is the result of ``find_servername``, if the caller has it already. ``typed`` are
+        servers that the user has typed into the dialog. They are used in place of the servers in
+        the INI files, until one of those files changes. Blocks for the disk; raises ConfigError.
         """
         search = self.search if typed is None else {**self.search, "servers": typed}
         try:
@@ -96,7 +98,7 @@ class Settings:
         return route
 
     def copy(self) -> Settings:
-        """Return new settings with the same arguments, to be read without affecting these."""
+        """Return a new `Settings` that searches the same places, and can be read independently."""
         other = Settings(self.search, self.connector, self.family)
         other.route = self.route
         return other
@@ -107,14 +109,20 @@ class Settings:
         return all(own.get(name) == others.get(name) for name in VARIABLES)
 
     def adopt(self, other: Settings) -> None:
-        """Take over the environment variables and the route that ``other``, a copy, has read."""
+        """Replace this object's configuration, route and environment with those of ``other``.
+
+        ``other`` was made by `copy`, and has read the settings since.
+        """
         assert other.config is not None and other.route is not None  # noqa: PT018
         self.search, self._environment = other.search, other._environment
         self._overruled = other._overruled
         self._keep(other.config, other.route)
 
     def note_served(self, former: Route, route: Route) -> None:
-        """Note that servers on ``route`` have served; new calls use it in place of ``former``."""
+        """Let new checkouts begin on ``route``, whose servers have just served a request.
+
+        Does nothing unless new checkouts have begun on the route ``former`` until now.
+        """
         if self.current is former:
             self.current = route
 
@@ -144,13 +152,14 @@ class Settings:
             self._environment = replace(self._environment, config_directories=lambda _: folders)
 
     def may_leave(self, route: Route) -> bool:
-        """Return whether `start_reading` can lead to another route than this one."""
+        """Return whether reading the settings again could give a route other than ``route``."""
         return not self.is_fixed or self.route is not route or route.knowledge.is_superseded
 
     def start_reading(self, since: float) -> None:
-        """Have the files read again, unless a read began after ``since``. Does not block.
+        """Start a thread that reads the INI files again. Does not block, even if a share hangs.
 
-        A thread reads them, since a file on a share may hang. No second thread starts meanwhile.
+        No thread starts if a read is still running, or if the last read began after the time
+        ``since``.
         """
         if self.route is not None and self.route.knowledge.is_superseded:
             self.route = self.family.renew_route(self.route)
@@ -163,9 +172,10 @@ class Settings:
                 self._is_reading = False
 
     def read_flow(self, wait_s: float, *, fresh_s: float = 0.0) -> Flow[None]:
-        """Read the files again, unless a read began within the last ``fresh_s`` seconds.
+        """Read the INI files again, unless a read began within the last ``fresh_s`` seconds.
 
-        The flow ends with the read, but at the latest ``wait_s`` seconds after the read began.
+        A thread does the reading. This flow waits for it, until ``wait_s`` seconds after the read
+        began at most.
         """
         now, pause_s = monotonic(), FIRST_POLL_S
         self.start_reading(now - fresh_s)
@@ -203,13 +213,15 @@ class Settings:
         self.error = copy(error)
 
     def _check_not_replaced(self, found: Config) -> None:
-        """Raise ConfigError if the INI file in force has been missing for less than 10 s.
+        """Raise ConfigError if the INI file in use went missing less than 10 s ago.
 
-        A tool may delete the file before it writes the new one, and meanwhile the search may find
-        another file with servers of long ago. The 10 s count from the deletion, as the folder's
-        time shows it, but at the earliest from the last good read. For a file deleted at 12:00:00,
-        a read at 12:00:04 keeps the former servers, and a read at 12:00:11 takes the other file,
-        even if it is the first to notice. A file that has lost its SERVERNAME counts as missing.
+        ``found`` is the result of a new search for INI files. An editor may delete a file before it
+        writes the new version, and in that gap the search could find another, outdated file. For
+        example, if the file is deleted at 12:00:00, a read at 12:00:04 raises, and a read at
+        12:00:11 accepts the other file.
+
+        The time of the deletion is the folder's modification time, or the last successful read if
+        that is later. A file that has lost its SERVERNAME counts as missing.
         """
         if (path := _find_gone_file(self.config, found)) is None:
             return
@@ -221,14 +233,18 @@ class Settings:
 
 
 def _name_version(config: Config) -> object:
-    """Return a value that changes when a file of this search changes, or this process saves one."""
+    """Return a value to compare, to tell whether the INI files behind ``config`` have changed.
+
+    The value also changes whenever this process saves an INI file.
+    """
     return config.servername, config.mtime_ns, config.size_bytes, config.site_file, len(saved_files)
 
 
 def _find_gone_file(former: Config | None, found: Config) -> str | None:
-    """Return the path of an INI file that ``former`` was read from, and ``found`` no longer is.
+    """Return the path of an INI file that the configuration ``former`` used and ``found`` lacks.
 
-    That is the file with SERVERNAME, or the site's file that added other settings; None if neither.
+    That is the file that set SERVERNAME, or the site-wide file that added other settings. The
+    result is None if neither has gone.
     """
     if former is None:
         return None
@@ -239,7 +255,7 @@ def _find_gone_file(former: Config | None, found: Config) -> str | None:
 
 
 def _measure_age_s(path: str) -> float:
-    """Return how many seconds ago a file was changed; for a deleted file, its folder."""
+    """Return how many seconds ago a file was changed. If it is gone, use the time of its folder."""
     for each in (Path(path), *Path(path).parents):
         with suppress(OSError):
             return wall_clock.read_clock() - each.stat().st_mtime

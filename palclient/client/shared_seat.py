@@ -1,7 +1,8 @@
-"""``seat``: one seat of a feature that all callers in a process share.
+"""``palclient.seat``: one seat of a feature that all callers in a process share.
 
-The seats are kept in this module. A global of an application would not do: process pools copy the
-functions that they run together with such globals, and each copy would take a seat of its own.
+The shared leases are stored in this module. An application cannot simply keep a lease in a global
+variable of its own: a process pool may copy each task's function together with its globals, and
+each copy would then check out another seat.
 """
 
 from __future__ import annotations
@@ -101,12 +102,16 @@ def share_lease(
 
 
 class _Call(NamedTuple):
-    """The arguments and settings of one call of ``seat``, which decide whose seat it may share.
+    """What identifies one call of ``palclient.seat``, to decide which calls share a lease.
 
-    Calls share a seat if their ``arguments`` and environment ``variables`` are equal. They also do
-    if their ``kind`` (feature, version, count, keys and license files) is equal, and so is the
-    ``address`` of their servers or the ``path`` of their INI file. The last three are None if no
-    server is set.
+    Two calls share a lease if they have equal ``arguments`` and equal environment ``variables``.
+    They also share it if they have an equal ``kind``, and either the same ``address`` or the same
+    ``path``.
+
+    Attributes:
+        kind: The feature, version, count, keys and license files; None if no server is set.
+        address: The servers, with their TLS and proxy settings; None if no server is set.
+        path: The INI file that names the servers, or None.
     """
 
     arguments: object
@@ -116,10 +121,10 @@ class _Call(NamedTuple):
     path: str | None = None
 
     def may_join(self, shared: LeaseUsers) -> bool:
-        """Return whether this call of ``seat`` may share a lease that earlier calls have got.
+        """Return whether this call of ``palclient.seat`` may share the lease ``shared.lease``.
 
-        A call with the same INI file may, even if that file now names other servers than the
-        lease's.
+        For example, it may if an earlier call got that lease for the same feature through the same
+        INI file, even if the file has been edited since to name other servers.
         """
         lease = shared.lease
         for other in tuple(shared.calls):
@@ -133,16 +138,16 @@ class _Call(NamedTuple):
         return False
 
     def find_used_seat(self) -> SharedSeat | None:
-        """Return the shared seat whose lease this call of ``seat`` may join, or None."""
+        """Return the `SharedSeat` whose lease this call of ``seat()`` may share, or None."""
         for seat in tuple(_seats.values()):
             if (shared := seat.get_used()) is not None and self.may_join(shared):
                 return seat
         return None
 
     def find_seat(self) -> SharedSeat:
-        """Return the shared seat for this call of ``seat``, or create one without a lease.
+        """Return the `SharedSeat` for this call of ``seat()``; create an empty one if needed.
 
-        Threads that make the same call at once get the same object, so only one of them checks out.
+        Threads with equal arguments get the same object, so only one of them checks out a lease.
         """
         seat, number = self.find_used_seat(), 0
         name = (self.kind, self.address) if self.kind else self.arguments
@@ -158,7 +163,7 @@ class _Call(NamedTuple):
 
 
 def _forget_old_seats() -> None:
-    """Remove the older entries of ``_seats`` that have no lease, and no checkout under way."""
+    """Shrink the cache ``_seats``: drop older entries that have no lease or running checkout."""
     for name, seat in tuple(_seats.items())[: -MOST_KEPT // 2]:
         if (turn := seat.acquiring.lock).acquire(blocking=False):
             if seat.get_used() is None:
@@ -167,7 +172,10 @@ def _forget_old_seats() -> None:
 
 
 def return_unused_seats() -> None:
-    """Return the seats that have no user now, instead of after ``LINGER_S``. Does not block."""
+    """Return at once the seats of ``palclient.seat`` that no caller uses. Does not block.
+
+    Otherwise such a seat is kept for 2 s (``LINGER_S``), in case another caller wants it.
+    """
     for seat in tuple(_seats.values()):
         if (shared := seat.current) is not None:
             seat.return_if_unused(shared)
@@ -185,13 +193,19 @@ class LeaseUsers:
         self.wake: Callable[[], None] = lambda: None
 
     def leave(self, user: int) -> None:
-        """Remove one user of the shared lease. Takes no lock, since a finalizer may call it."""
+        """Note that the caller with the number ``user`` has stopped using the shared lease.
+
+        This takes no lock, since the garbage collector may call it while any lock is held.
+        """
         self.users.pop(user, None)
         self.wake()
 
 
 class SharedSeat:
-    """Holds the lease that callers of ``seat`` join, and lets one thread at a time check out."""
+    """Holds the one lease that several callers of ``palclient.seat`` share.
+
+    If there is no valid lease, one thread checks it out while the others wait.
+    """
 
     def __init__(self) -> None:
         # Held during a checkout, so that others wait for its result.
@@ -203,7 +217,10 @@ class SharedSeat:
         self._was_unanswered = False
 
     def get_used(self) -> LeaseUsers | None:
-        """Return the shared lease; None if there is none, or it is returned or a fork's copy."""
+        """Return the shared lease, or None if there is none.
+
+        A lease does not count once it is returned, or if this is a forked child that inherited it.
+        """
         shared = self.current
         if shared is None or shared.lease._session.is_foreign:  # noqa: SLF001
             return None
@@ -212,9 +229,10 @@ class SharedSeat:
     def acquire(
         self, user: int, checkout: Callable[..., Lease], limits: WaitLimits, call: _Call
     ) -> LeaseUsers:
-        """Add a user to the shared lease, or check out a new lease if there is no valid one.
+        """Add the caller numbered ``user`` to the shared lease; call ``checkout`` if none is valid.
 
-        The time spent waiting for another thread's checkout counts against ``limits``.
+        If another thread is checking out already, this waits for it, and the wait counts against
+        the time ``limits``.
         """
         began, turn = monotonic(), self.acquiring.lock
         until = began + (limits.timeout_s or ONCE_S) + limits.wait_s
@@ -244,10 +262,11 @@ class SharedSeat:
         return shared.lease if is_redirected and record.reacquire else None
 
     def _reduce(self, limits: WaitLimits, waited_s: float) -> dict[str, float]:
-        """Return ``timeout`` and ``wait`` for a checkout, less the time waited for another thread.
+        """Return a checkout's ``timeout`` and ``wait``, less the time ``waited_s`` already spent.
 
-        With a timeout of 10 s and a wait of 60 s, 4 s of waiting leave 10 s and 56 s. If the other
-        thread got no answer from the servers, they leave 6 s and 60 s.
+        That time was spent waiting for another thread's checkout. It is taken from ``wait`` (the
+        time in a queue) first, but from ``timeout`` if that thread got no answer. For example, 4 s
+        turn a timeout of 10 s and a wait of 60 s into 10 s and 56 s, or else into 6 s and 60 s.
         """
         queued_s = 0.0 if self._was_unanswered else min(waited_s, limits.wait_s)
         timeout_s = max(limits.timeout_s - (waited_s - queued_s), min(limits.timeout_s, LAST_TRY_S))
@@ -285,7 +304,10 @@ class SharedSeat:
             return shared
 
     def begin(self, lease: Lease, user: int, call: _Call) -> LeaseUsers:
-        """Make a new lease the one that callers join. A former, lost lease stays with its users."""
+        """Make ``lease`` the lease that later callers share, with ``user`` as its first user.
+
+        If it replaces a lost lease, the callers that use the lost lease keep that one.
+        """
         shared = LeaseUsers(lease, user, call)
         with self._changing.lock:
             self.current = shared
@@ -293,7 +315,7 @@ class SharedSeat:
         return shared
 
     def _watch(self, shared: LeaseUsers) -> None:
-        """Have the thread that renews the lease return it after its last use."""
+        """Have the renewal thread check the shared lease in, 2 s after its last user has left."""
         session = shared.lease._session  # noqa: SLF001 - private to this package
         if not (session.is_foreign or session.is_closed):
             shared.wake = session.renewal_thread.submit(self._return_unused(shared)).wake
