@@ -12,14 +12,14 @@ class Colors(Value):
     """The colors of the dialog's parts, each as a text such as ``#0b5fc4``.
 
     Attributes:
-        surface: Behind the page.
-        band: Behind the buttons at the bottom, and behind a card.
-        line: Between the surface and the band.
-        edge: Around a field or a button.
+        surface: The background of the page.
+        band: The background of the row of buttons at the bottom, and of the box with contacts.
+        line: The line between the page and that row of buttons.
+        edge: The border of a field or a button.
         muted: The text of labels and of the status.
         accent: The main button and the links.
         on_accent: The text of the main button.
-        caution: Behind a note.
+        caution: The background of a warning note.
         problem: The text about a wrong input.
     """
 

@@ -1,4 +1,7 @@
-"""Choose the page for the dialog's state, and build the pages for entry, purchase and help."""
+"""Choose the page that the license dialog shows in each state.
+
+The pages on which the user enters a license, buys one or gets help are also built here.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ _TO_SERVER_FORM = (Action.USE_SERVER, Action.CHANGE_SERVER)
 
 
 def compose(now: Situation) -> Page:
-    """Return the page that the dialog shows in this situation. Pure."""
+    """Return the page that the license dialog shows for the facts in ``now``. Does no I/O."""
     page = _COMPOSERS[now.state](now)
     if not now.product.offers_servers:
         page = _drop_server_links(page)
@@ -44,7 +47,7 @@ def compose(now: Situation) -> Page:
 
 
 def _drop_server_links(page: Page) -> Page:
-    """Return the page without the buttons that lead to the form for a server."""
+    """Return the page without the buttons that lead to the form for typing a server's name."""
     main = Action.RETRY if page.default in _TO_SERVER_FORM else page.default
     return rank(page, main, *(each for each in page.offers if each not in _TO_SERVER_FORM))
 

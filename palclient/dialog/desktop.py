@@ -24,10 +24,10 @@ def open_link(link: str) -> bool:
 
 
 def save_details(text: str) -> str:
-    """Write the details for support to a file; return its path, or an empty text on failure.
+    """Write the text of "Copy details" to a file; return its path, or an empty text on failure.
 
-    They are also on the clipboard. But on X11 the clipboard is emptied when the program exits,
-    which it usually does right after a failed dialog.
+    The button also puts the text on the clipboard. But on X11 the clipboard is emptied when the
+    program exits, which it usually does right after a failed dialog.
     """
     try:
         path = find_state_directory("palclient") / "license-details.txt"

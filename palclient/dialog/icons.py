@@ -1,6 +1,6 @@
 """The pictures of the license dialog as PNG data: its icons, and the publisher's logo.
 
-The icons are drawn for each size, since those of Tk have 32 pixels on every screen.
+The icons are drawn for each size, since Tk's own icons have 32 pixels on every screen.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ _KEY_HOLE: Stroke = (0.635, 0.365, 0.635, 0.365, 0.048)
 
 @lru_cache(maxsize=16)
 def draw_icon(name: str, size: int, background: str) -> bytes:
-    """Return the PNG of a round icon. A rim in the color ``background`` sets it off from a logo."""
+    """Return the PNG of the round icon ``name``, such as ``warning``, ``size`` pixels wide.
+
+    The icon has a rim in the color ``background``, so that it stands out when it overlaps a logo.
+    """
     disk, sign, strokes = _ICONS[name]
     layers = [(disk, (0.5, 0.5, 0.5, 0.5, 0.44)), *((sign, each) for each in strokes)]
     if name == "information":
@@ -75,9 +78,10 @@ def _draw(size: int, color: str, layers: Sequence[tuple[str, Stroke]], outline: 
 
 
 def draw_box(radius: int, background: str, layers: Sequence[tuple[str, int]]) -> bytes:
-    """Return the PNG of a box with round corners, whose middle Tk repeats to fill a widget.
+    """Return the PNG of a box with round corners, which Tk stretches to the size of a widget.
 
-    Each layer is a color and its distance from the edge in pixels.
+    The box is painted as nested shapes, such as a border and a filling. ``layers`` has the color of
+    each shape, and its distance in pixels from the edge of the picture.
     """
 
     def paint(column: int, row: int) -> bytes:
@@ -105,7 +109,10 @@ def _paint(color: str, distances: Iterable[tuple[str, float]]) -> bytes:
 
 
 def _cover(distance: float) -> float:
-    """Return how much of a pixel a shape covers, from 0 to 1, by its distance from the edge."""
+    """Return how much of a pixel a shape covers, from 0 to 1.
+
+    ``distance`` is how far the pixel lies outside the shape's edge; it is negative inside.
+    """
     return min(1, max(0, 0.5 - distance))
 
 

@@ -80,7 +80,7 @@ def _name_last_day(label: str, day: date | None) -> Row:
 
 
 def _is_followed(now: Situation, standing: Standing) -> bool:
-    """Return whether the license file has a further license that continues the lease's own."""
+    """Return whether the license file has a later license that takes over when the lease's ends."""
     return now.seen.terms is not None and now.seen.terms.outlasts(standing.last_day)
 
 
@@ -110,9 +110,10 @@ def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
 
 
 def _is_from_key(now: Situation, standing: Standing) -> bool:
-    """Return whether the lease runs on a license with an end that the kept key has brought.
+    """Return whether the lease runs on a time-limited local license from the stored license key.
 
-    That is assumed unless the lease lasts longer than the key's lines, as with a license by mail.
+    The lease does not record where its license came from, so the end dates are compared. If the
+    key's license ends in March and the lease's in June, the lease has another license.
     """
     if standing.kind is not Kind.LOCAL or standing.last_day is None:
         return False
@@ -120,10 +121,11 @@ def _is_from_key(now: Situation, standing: Standing) -> bool:
 
 
 def _renews_itself(now: Situation, standing: Standing) -> bool:
-    """Return whether a page may say that the license renews by itself.
+    """Return whether a page may tell the user that the license renews by itself.
 
-    The shop must not have refused the key, and the license must not be in its last ``remind_days``.
-    Before those days, a shop that could not be reached is no cause for alarm.
+    The license must come from a license key, and have more than the product's ``remind_days`` left.
+    The shop must have accepted that key at the last renewal, or have been unreachable, since there
+    is still time to try again.
     """
     works = now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
     return works and _is_from_key(now, standing) and not _is_ending(now, standing)
@@ -234,7 +236,10 @@ def _compose_local(now: Situation, standing: Standing) -> Page:
 
 
 def _tell_stalled_renewal(page: Page, now: Situation, standing: Standing) -> Page:
-    """Return the page of a subscription that is not renewed: why, its last day, what to do."""
+    """Return the page for a subscription whose renewal has failed.
+
+    It tells the user the cause, the last day of the license, and what to do.
+    """
     page = replace(
         page,
         icon="warning",

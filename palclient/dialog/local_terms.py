@@ -1,4 +1,7 @@
-"""Read what ``license_file`` grants beyond the running lease, and keep the time of reminders."""
+"""Read the facts about local licenses that the dialog shows, such as the owner and the last day.
+
+The module also stores when the user was last reminded that a license ends.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,10 @@ def read_terms(
 def find_refusal(
     path: str, feature: str, version: str, keys: tuple[bytes, ...]
 ) -> LocalLicenseRefused | None:
-    """Return why the file has no bought license that can be used now. Blocks for reading it."""
+    """Return why the license file has no usable license for a feature; None if it has one.
+
+    Trials do not count. ``keys`` are the publisher's public keys. Blocks while it reads the file.
+    """
     try:
         find_license(path, feature, version, keys, only="bought")
     except LocalLicenseRefused as refusal:
@@ -82,8 +88,9 @@ class Gain(Value):
     """What a newly installed license has added to the license file.
 
     Attributes:
-        first_day: From when it gives more than the file did; None if it never does.
-        damage: Which of its lines were left out, for the user; empty if none was.
+        first_day: The first day on which the new license grants something that the file did not
+            grant before; None if there is no such day.
+        damage: A text for the user on the damaged lines that were left out; empty if none was.
     """
 
     first_day: date | None
@@ -91,7 +98,7 @@ class Gain(Value):
 
 
 def judge_gain(old: LicenseFile, new: LicenseFile, feature: str) -> Gain:
-    """Return what the license ``new`` adds to ``old``, the content of the file before it."""
+    """Return what the license ``new`` adds to ``old``, the license file before the installation."""
     return Gain(first_day=_find_first_gain(old, new, feature), damage=explain_damage(new))
 
 
@@ -136,9 +143,10 @@ def read_last_reminder(name: str) -> float:
 
 
 def claim_reminder(name: str) -> bool:
-    """Record a reminder for the product ``name`` and return True, unless one came within 24 h.
+    """Return whether the user may be reminded now that the license of the product ``name`` ends.
 
-    If the record cannot be written, the result is False: the reminder would come at every start.
+    That is allowed once in 24 hours, so the time is stored on disk. If it cannot be stored, the
+    result is False, because the user would otherwise be reminded at every start.
     """
     now, last = wall_clock.read_clock(), read_last_reminder(name)
     if abs(now - last) < DAY_S:

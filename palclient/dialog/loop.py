@@ -46,7 +46,7 @@ class View(Protocol):
         """Return the text on the clipboard, or an empty text."""
 
     def close(self) -> None:
-        """Destroy the window now. Left to the garbage collector, another thread might do it."""
+        """Destroy the window now, or the garbage collector might do it on the wrong thread."""
 
 
 def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease | None:

@@ -89,22 +89,22 @@ class Field(Value):
 
 
 class Page(Value):
-    """All that a view draws, from the top down. It leaves out what is empty or None.
+    """The content of the dialog's window, from the top down. Empty parts are not drawn.
 
-    A page has at most one main button, ``default``. All other ways are links, which the user
-    presses like buttons.
+    A page has at most one main button, ``default``. Other choices are shown as links, which the
+    user presses like buttons.
 
     Attributes:
         icon: ``information``, ``success``, ``warning`` or ``error``.
         logo: The path of the publisher's PNG file.
-        text: The cause of the page, in a sentence.
+        text: A sentence that says why the page is shown.
         note: Why a better license is not in use, or another warning.
-        facts: What the user has.
+        facts: Rows about the user's license, such as its last day.
         holders: The rows of a table with the headings ``columns``.
         problem: What is wrong with the user's last input.
         is_busy: Whether a progress bar moves above ``status``.
         offers: Links to the other ways to a license.
-        contacts: On a card: facts to pass on, such as the ID of this computer, and whom to ask.
+        contacts: Rows in a box that say whom to ask and what to tell them, such as the computer ID.
         aids: The links at the bottom left.
         default: The main button, which Enter presses.
         cancel: The button that ends the dialog. Closing the window presses it.
@@ -172,9 +172,9 @@ class Page(Value):
     def keeps_focus(self, old: Page | None, focused: Action) -> bool:
         """Return whether the button ``focused`` keeps the focus when this page replaces ``old``.
 
-        It does if the user has moved the focus there. A page can get another button late, as with
-        the answer of a slow server. If the focus then jumped, the user's next key would press
-        another button.
+        It does if the user has moved the keyboard focus to that button. For example, a slow
+        server's answer may add a button to the page. If the focus then jumped, the user's next
+        keystroke would press the wrong button.
         """
         has_moved = old is not None and old.turn == self.turn and focused is not old.default
         return has_moved and focused in self.buttons

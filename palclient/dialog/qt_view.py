@@ -1,7 +1,7 @@
 """The license dialog in Qt, on PySide6 or PyQt6.
 
-Qt is taken from the modules that the application has imported: PyInstaller refuses a program whose
-import statements name both.
+This module imports neither by name, but uses the one that the application has imported. The reason
+is that PyInstaller refuses to pack a program whose import statements name both.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ def _find_binding() -> tuple[Any, Any]:
 
 
 def repeat_in_qt(step: Callable[[], int | None]) -> None:
-    """Call ``step`` from Qt's event loop until it returns None; a number is the pause in ms."""
+    """Call ``step`` repeatedly from Qt's event loop.
+
+    ``step`` returns the milliseconds until its next call, or None to stop.
+    """
     if (pause_ms := step()) is not None:
         _find_binding()[0].QTimer.singleShot(pause_ms, lambda: repeat_in_qt(step))
 
@@ -62,7 +65,7 @@ def _is_visible(widget: Any) -> bool:
 
 
 class QtView:
-    """The ``View`` for Qt. A view that is not modal leaves the keyboard with the program."""
+    """The license dialog's window in Qt. It takes the keyboard focus only if it is modal."""
 
     def __init__(self, parent: Any, *, is_modal: bool = True) -> None:
         self._is_modal = is_modal
@@ -264,7 +267,7 @@ class _Window:
         return label
 
     def leave_input(self) -> None:
-        """Let the window appear without the keyboard, and without blocking other windows."""
+        """Let the window appear without taking the keyboard focus or blocking other windows."""
         self.dialog.setModal(False)
         self.dialog.setAttribute(self._qt.WidgetAttribute.WA_ShowWithoutActivating)
 
@@ -439,7 +442,11 @@ class _Window:
         return button
 
     def _set_focus(self, page: Page) -> None:
-        """Focus the field or the main button. Not Cancel, which a typing user might press."""
+        """Give the keyboard focus to the page's text field, or else to its main button.
+
+        Without either, the window itself gets the focus. If Cancel had it, a user who is still
+        typing when the window appears could end the dialog by accident.
+        """
         if page.starts_in_field:
             self._entry.setFocus()
         else:

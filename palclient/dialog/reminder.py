@@ -1,7 +1,8 @@
 """Remind the user that a license ends, in a window that opens after ``acquire`` has returned.
 
-That is needed when the shop answers too late for the start, and in a program that stays open for
-days. The program's own event loop drives it, with a timer that calls `Reminder.step`.
+Usually ``acquire`` shows the reminder itself. It cannot if the shop refuses a renewal only after
+the program has started, or if the program stays open for days. For these cases, a timer in the
+program's own event loop calls `Reminder.step`.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ IDLE_MS = 500
 
 
 class Reminder:
-    """Opens the license window when a reminder is due, for the lease of a finished ``acquire``.
+    """Opens the license window in a running program when its license is about to end.
 
-    ``new_view`` returns a view that leaves the keyboard with the program.
+    ``new_view`` creates that window, which must not take the keyboard focus from the program.
     """
 
     def __init__(self, acquisition: Acquisition, new_view: Callable[[], View]) -> None:

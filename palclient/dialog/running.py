@@ -53,7 +53,7 @@ def refresh(
 
 
 def name_servers(lease: Lease) -> str:
-    """Return the SERVERNAME of the servers that gave the seat; empty if it is no longer set."""
+    """Return the SERVERNAME of the servers that gave a lease its seat; empty if no longer set."""
     session = lease._session
     return str(session.config.servername) if session.has_servers else ""
 

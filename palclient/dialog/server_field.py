@@ -1,4 +1,4 @@
-"""Read the server that a user has typed into the dialog, and ask that server about itself."""
+"""Parse the server name that a user has typed, and ask that server about TLS and its triad."""
 
 from __future__ import annotations
 

@@ -29,25 +29,27 @@ WITHOUT_SALE = {
 
 
 class Situation(Value):
-    """All facts from which the dialog's current page is built.
+    """All facts from which the license dialog's current page is built.
 
     Attributes:
-        product: The publisher's product, or a product with only the name of the feature.
-        has_file: Whether there is a ``license_file``.
+        product: The publisher's ``Product``. If the application gave none, it is a stand-in that
+            is named after the feature.
+        has_file: Whether the application has passed a ``license_file``.
         servers: The SERVERNAME that the user has typed, or else the configured SERVERNAME.
-        draft: A text to put into the field for the server, such as a corrected name.
+        draft: A text to put into the field for the server's name, such as a corrected name.
         standing: A snapshot of the lease; None until the dialog shows a lease.
         site_has_feature: Whether the servers have the feature; None if they have not answered.
-        kept_key: Of the license keys that the user has typed, the key that matters most here.
-        key_ends_at: When that key's license ends, in seconds since 1970; 0 if it has none.
-        is_key_for_feature: That key has once brought a license for the feature.
-        is_asking_shop: The attempt is waiting for the shop's answer to that key.
-        is_deactivated: The user has just taken the license off this computer.
+        kept_key: The license key, stored on this computer at its activation, that the page is
+            about; None if no key is stored.
+        key_ends_at: When the license of ``kept_key`` ends, in seconds since 1970; 0 without one.
+        is_key_for_feature: Whether ``kept_key`` has ever brought a license for the feature.
+        is_asking_shop: Whether the dialog is waiting for the shop to renew ``kept_key``.
+        is_deactivated: Whether the user has just taken the license off this computer.
         cancel: The button that ends the dialog.
-        task: The status text while a request of the user runs, such as "Asking your supplier".
-        notice: The status text after such a request, such as "The ID is copied."
-        damage: Which lines of the license that the user has entered are damaged.
-        address: What the browser or the mail program was told to open from this page.
+        task: The status text while the work for a button runs, such as "Asking your supplier".
+        notice: The status text after that work, such as "The ID is copied."
+        damage: A text that names the damaged lines of a license that the user has entered.
+        address: The web or mail address that a button of this page has opened.
     """
 
     state: State
@@ -99,12 +101,18 @@ class Situation(Value):
 
     @property
     def renewal(self) -> Outcome | None:
-        """The outcome of the last call of the shop; None without a key or ``renews=True``."""
+        """How the last request to the shop for the stored license key ended.
+
+        It is None if no key is stored, or if the product does not have ``renews=True``.
+        """
         return self.kept_key.outcome if self.kept_key and self.product.renews else None
 
     @property
     def is_renewal_stuck(self) -> bool:
-        """Whether the shop was unreachable or gave an unusable license. Paying would not help."""
+        """Whether the last renewal failed for a reason that a payment would not cure.
+
+        The shop was unreachable, or it sent a license that cannot be used.
+        """
         return self.renewal in (Outcome.UNREACHABLE, Outcome.UNUSABLE)
 
     def offer_purchase(self, usual: Action = Action.BUY) -> Action | None:
@@ -137,7 +145,7 @@ class Situation(Value):
         return Action.CHANGE_SERVER if self.servers else Action.USE_SERVER
 
     def offer_renewal(self) -> Action | None:
-        """Return the button "Try again" if a kept key can be sent to the shop, and else None."""
+        """Return the button "Try again" if a stored license key can be renewed; else None."""
         return None if self.renewal is None else Action.RETRY
 
     def explain_renewal(self) -> str:
@@ -183,8 +191,8 @@ def rank(page: Page, main: Action | None, *others: Action | None) -> Page:
 def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
     """Return the page with the controls for entering a license, and ``others`` as further links.
 
-    The controls are a field for a key if the publisher has a shop, and buttons to choose a file or
-    to paste a text.
+    The controls are a field for a license key if the publisher has a shop, and buttons to choose a
+    file or to paste a text.
     """
     ways = (Action.CHOOSE_FILE, Action.PASTE, *others)
     # The supplier needs the ID to issue a file.
@@ -196,10 +204,10 @@ def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
 
 
 def offer_site_server(page: Page, now: Situation) -> Page:
-    """Return the page with the main button "Use this server", if the site has another server.
+    """Add the main button "Use this server" to a page if the administrator set another server.
 
-    The user once saved a server, which now fails, while the administrator's INI file names a
-    different server. In any other case the page is unchanged.
+    That is the case if the server that the user once saved fails, and the administrator's INI file
+    names a different server. Otherwise the page is returned unchanged.
     """
     if not now.seen.site_servers or now.servers != now.seen.servers:
         return page

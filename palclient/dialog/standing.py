@@ -1,4 +1,7 @@
-"""Take a snapshot of a running lease for the license window, with the possible ends of a loan."""
+"""Take a snapshot of a running lease for the license window.
+
+The snapshot includes the dates until which the user may borrow the seat.
+"""
 
 from __future__ import annotations
 
@@ -51,10 +54,10 @@ class Standing(Value):
         denial: That answer in words for the user; empty if no server is set.
         is_unanswered: No server was reached by that request.
         is_suspect: A renewal of the seat is late.
-        loan_ends: The ends that a loan may be given, the earliest first.
+        loan_ends: The times until which the user may borrow the seat, the earliest first.
         loss: Why the seat is lost, for the user.
-        has_run_out: It is lost because a trial or a local license has ended.
-        is_idle: It is lost because nobody used the program.
+        has_run_out: The lease is lost because a trial or a local license has ended.
+        is_idle: The lease is lost because nobody used the program.
         is_claimed: The program tries by itself to get a seat again.
     """
 
@@ -156,7 +159,7 @@ def format_end(moment: datetime) -> str:
 
 
 def tell(error: PalError, name: str) -> str:
-    """Return the ``user_message`` of an error, with the product's ``name`` for the feature's."""
+    """Return the ``user_message`` of an error, with the feature's name replaced by ``name``."""
     return _rename(error, name).user_message
 
 

@@ -35,9 +35,9 @@ _PASSING = ("clock", "state", "not-started")
 def _add_other_ways(
     page: Page, now: Situation, main: Action | None, *others: Action | None
 ) -> Page:
-    """Complete a page about servers with its buttons, and with what concerns a local license.
+    """Return a page about servers, with ``main`` as its main button and ``others`` as links.
 
-    That is a note on why the license file is not used, and the link "Enter a license".
+    The page also gets the link "Enter a license", and a note on why the local license is not used.
     """
     note = now.explain_own_license()
     denial = now.error.reason if isinstance(now.error, CheckoutDenied) else ""
@@ -165,7 +165,7 @@ def compose_refused(now: Situation) -> Page:
 
 
 def compose_not_saved(now: Situation) -> Page:
-    """Return the page for a typed server that has given a seat, but could not be saved."""
+    """Return the page that says that the typed server works, but its name could not be saved."""
     assert now.error is not None
     return Page(
         state=now.state,

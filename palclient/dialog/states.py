@@ -159,12 +159,15 @@ class Acquisition:
 
     @property
     def product(self) -> Product:
-        """The publisher's product; without one, a product with the name of the feature."""
+        """The application's ``Product``, or a stand-in named after the feature if it gave none."""
         return self._product
 
     @property
     def may_remind(self) -> bool:
-        """Whether the product has reminders, and the user has not just entered a license."""
+        """Whether the user may be reminded that the license ends.
+
+        It is False if the product's ``remind_days`` is 0, or the user has just entered a license.
+        """
         return self._may_remind
 
     @classmethod
@@ -370,10 +373,12 @@ class Acquisition:
         self._attempt, self._retry_at, self._list_at = None, NEVER, NEVER
 
     def _try(self, wait_s: float = 0.0) -> None:
-        """Start an attempt to get a seat; a newly typed server is first asked about itself.
+        """Start a checkout on another thread, or a refresh if the dialog already has a lease.
 
-        With the default ``wait_s`` it does not join the queue, since only a denial tells why there
-        is no seat.
+        If the user has just typed a server, that server is first asked about TLS and its triad.
+
+        ``wait_s`` is how long to wait in the queue. With the default of 0, a full pool answers with
+        a denial at once, so the dialog can tell the user why there is no seat.
         """
         self._stop()
         if self._typed is not None and not self._is_examined:
@@ -469,7 +474,7 @@ class Acquisition:
                 self._problem = translate("The server has not accepted this key.")
 
     def _keep_present(self, error: PalError) -> None:
-        """Show why a refresh has failed, for a lease that keeps its present license."""
+        """Show why a lease could not change to another license. It keeps its present license."""
         typed, unsaved = self._typed, self._work.save_error
         self._show_lease()
         if typed is not None and isinstance(error, SeatsTaken) and self._seen.can_save:
@@ -580,7 +585,11 @@ class Acquisition:
             self._problem = translate(NO_KEY)
 
     def _renew_if_due(self) -> None:
-        """Renew the kept keys while the user waits for a license, or pays in the browser."""
+        """Start to renew the stored license keys at the shop, if it is time for that.
+
+        This is done only while the dialog has no lease, or after the user has opened the shop's
+        page, where they may be paying.
+        """
         is_waiting = self._lease is None or self._has_opened_shop
         is_busy = not self._calls.keys().isdisjoint(("task", "purchase", "renewal"))
         if is_waiting and not is_busy and self._work.is_check_due(self._keys_checked_at):
@@ -588,7 +597,11 @@ class Acquisition:
             self._start("renewal", partial(self._work.renew_due, self._lease), self._take_renewal)
 
     def _take_renewal(self, last_day: date | None) -> None:
-        """Check out again if a renewal has brought a license, unless the user is typing."""
+        """Check out again if the renewal of a license key has brought a new license.
+
+        ``last_day`` is the last day of the bought license after the renewal. Nothing happens if the
+        dialog has a lease, or while the user is entering a server or a license.
+        """
         is_typing = self._state in (State.SERVER, State.OWN_LICENSE) or bool(self._task)
         if self._lease is not None or is_typing:
             return

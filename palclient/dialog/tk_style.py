@@ -46,7 +46,7 @@ class Look:
         return f"{self._prefix}{kind}.{widget_class}"
 
     def _add_box(self, kind: str, behind: str, states: dict[str, list[tuple[str, int]]]) -> str:
-        """Create a ttk element that draws a rounded box, and return the element's name.
+        """Create a ttk element that draws a rounded box on the color ``behind``; return its name.
 
         ``states`` maps a widget state, such as ``"focus"``, to the layers for `draw_box`. Tk uses
         the first state that applies, and otherwise the last entry.

@@ -1,7 +1,7 @@
 """The license dialog in Tk.
 
-It uses no ``Variable``, ``Font`` or ``PhotoImage`` of its own: their finalizers call Tcl, from
-whichever thread collects the garbage.
+It creates no tkinter ``Variable``, ``Font`` or ``PhotoImage``. Their finalizers call Tcl from
+whichever thread runs the garbage collector, and only the window's thread may call Tcl.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _interpreters: list[Any] = []
 class TkView:
     """The ``View`` for Tk. Without a parent it uses the default root, or a hidden root of its own.
 
-    A view that is not modal leaves the keyboard and the mouse with the program.
+    Unless the view is modal, it neither takes the keyboard focus nor blocks the program's windows.
     """
 
     def __init__(self, parent: tk.Misc | None, *, is_modal: bool = True) -> None:
@@ -69,7 +69,11 @@ class TkView:
         return bool(self._owner.winfo_exists()) if self._window is None else self._window.tick()
 
     def _raise_exit(self) -> None:
-        """Raise the SystemExit of a callback, which tkinter keeps for the end of ``mainloop``."""
+        """Raise SystemExit here if one of the program's Tk callbacks has called ``sys.exit``.
+
+        tkinter stores that exception and raises it only when ``mainloop`` ends, so this runs a
+        ``mainloop`` that ends at once.
+        """
         tcl = self._owner.tk
         tcl.eval("unset -nocomplain ::palclient_failed")
         # It ends at once, since it runs only while there are more windows than this.
@@ -125,7 +129,10 @@ class TkView:
 
 
 def repeat_in_tk(parent: tk.Misc | None, step: Callable[[], int | None]) -> None:
-    """Call ``step`` from Tk's event loop until it returns None; a number is the pause in ms."""
+    """Call ``step`` repeatedly from Tk's event loop.
+
+    ``step`` returns the milliseconds until its next call, or None to stop.
+    """
     widget = parent or getattr(tk, "_default_root", None)
     _repeat(widget.tk if widget else _interpreters[-1], step)
 
@@ -413,9 +420,10 @@ class _Window:
             button.pack(side="right", padx=(gap, 3 * gap if button is answers[-1] else 0))
 
     def _find_focus(self) -> tk.Misc:
-        """Return the widget that gets the focus on a new page: the field, or the main button.
+        """Return the widget that gets the keyboard focus on a new page: the field or main button.
 
-        It is never Cancel, since a user who is still typing elsewhere would press that by accident.
+        It is never Cancel, which a user who is still typing when the page appears would press by
+        accident.
         """
         assert self._page is not None
         if self._page.starts_in_field:
@@ -446,9 +454,10 @@ class _Window:
             self._find_focus().focus_force()
 
     def tick(self) -> bool:
-        """Animate the progress bar, and settle the focus once the window is on the screen.
+        """Animate the progress bar, and return whether the window still exists.
 
-        Returns whether the window still exists.
+        When the window first appears, a modal window also takes the keyboard focus, and any other
+        window gives it back to the program.
         """
         if not self.top.winfo_exists():
             return False
@@ -468,7 +477,7 @@ class _Window:
             self.top.grab_set()
 
     def _leave_input(self) -> None:
-        """Give the keyboard back to the program if the system has moved it to this new window."""
+        """Give the keyboard focus back to the program if the system moved it to this new window."""
         if self._has_keyboard() and self._old_focus:
             with suppress(tk.TclError):  # that widget is gone
                 self.top.tk.call("focus", "-force", self._old_focus)

@@ -79,14 +79,14 @@ class Surroundings(Value):
 
     Attributes:
         servers: The SERVERNAME in force; empty if there is none.
-        source: The place that sets it.
+        source: Where that SERVERNAME is set, such as an INI file.
         site_servers: The SERVERNAME in the site's INI file, if the user's own file overrides it.
         lease_servers: The servers that the seat of the running lease is from.
         has_no_server: Nothing sets a SERVERNAME, not even a wrong one.
-        can_save: A server that the user types will also count at the next start.
-        is_id_weak: ``computer_id`` may change.
+        can_save: A server that the user types can be saved, and will be used at the next start.
+        is_id_weak: This computer has no stable ID, so ``computer_id`` may change.
         terms: What the license file says about the feature, if the running lease is local.
-        refusal: Why the running lease has no bought local license.
+        refusal: Why the license file has no usable license, apart from trials, for the feature.
     """
 
     servers: str = ""
@@ -138,7 +138,7 @@ class Work:
         self.save_error: ConfigError | None = None
         # The keys that the user has typed, which errors may quote.
         self.secrets: list[str] = []
-        # Whether an attempt is waiting for the shop's answer to the kept key.
+        # Whether a checkout or a refresh is waiting for the shop to renew a stored license key.
         self.is_asking_shop = False
         self._keyring = self._open_keyring(product)
         self.renewer: Renewer | None = None
@@ -179,7 +179,12 @@ class Work:
         return lease
 
     def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
-        """Let a running lease choose its license again, or move it to ``typed`` and save those."""
+        """Let a running lease choose its license again, and return the lease. Raises PalError.
+
+        ``typed`` has the servers that the user has typed, if any. Then only those servers are asked
+        for a seat. They are saved in the user's settings if they grant it or their pool is full.
+        ``wait_s`` is how long to wait in the queue.
+        """
         self.save_error = None
         attempt = partial(running.refresh, lease, typed, wait_s, self.places.append)
         tries_key, self._is_repeated = self._is_repeated, False
@@ -270,7 +275,7 @@ class Work:
         return judge_gain(old, new, self.feature)
 
     def activate(self, product: Product, key: str) -> Gain:
-        """Get the license of a key from the publisher's shop, and install it. Raises PalError."""
+        """Get the license for a license key from the shop, and install it. Raises PalError."""
         keyring = self._keyring or self._open_keyring(product)
         assert keyring is not None
         return judge_gain(*keyring.activate(key), self.feature)
@@ -298,10 +303,13 @@ class Work:
         return not (terms and terms.outlasts(last_day)) and claim_reminder(product.name)
 
     def _has_missed(self, product: Product, last_days_at: float) -> bool:
-        """Return whether the shop's previous answer should have led to a reminder, and did not.
+        """Return whether the user has missed an earlier reminder that the license ends.
 
-        The program then ended before the answer, or runs no event loop in which a late reminder
-        could appear. Its user would never be warned if each reminder waited for the shop.
+        A reminder normally waits for the shop's answer, since a renewal would make it needless. But
+        a program may always exit before that answer, and its user would never be warned.
+
+        A reminder counts as missed if the shop last answered after ``last_days_at``, when the
+        product's ``remind_days`` began, and none was shown from a day before that answer until now.
         """
         if (kept := self.kept_key) is None or kept.answered_at < last_days_at:
             return False
@@ -313,28 +321,34 @@ class Work:
         version, last_day = self._arguments["version"], lease.license_expires
         return read_terms(self.license_file, self.feature, version, self._keys, last_day)
 
-    # --------------------------------------------------------------------------------- the kept key
+    # -------------------------------------------------------------------------- stored license keys
 
     @property
     def kept_key(self) -> KeptKey | None:
-        """The kept key that the pages tell of, as it was last read; None if there is none."""
+        """The stored license key that the dialog's pages are about; None if no key is stored.
+
+        It is the value that was last read from disk, so this never blocks.
+        """
         return next(iter(self._keyring.keys), None) if self._keyring else None
 
     @property
     def key_ends_at(self) -> float:
-        """When the license of `kept_key` ends; 0 if that key has no valid license. Never blocks."""
+        """When the stored license key's license ends, in seconds since 1970; 0 if none is valid."""
         return self._keyring.ends_at if self._keyring else 0.0
 
     def is_check_due(self, checked_at: float) -> bool:
-        """Return whether to call `renew_due` again; the last call was at ``checked_at``."""
+        """Return whether it is time to check again if a stored license key needs renewal.
+
+        ``checked_at`` is the time of the last check, which `renew_due` makes.
+        """
         if self._keyring is None or not self._keyring.product.renews:
             return False
         return is_check_due(self._keyring, checked_at, wall_clock.read_clock())
 
     def renew_due(self, lease: Lease | None) -> date | None:
-        """Make the calls of the shop that are due, and give a new license to the lease.
+        """Renew the stored license keys that are due, and let ``lease`` use a renewed license.
 
-        Returns the last day of the bought license; None if there is no such license, or no key.
+        Returns the last day of the bought license; None if there is no such license or no key.
         """
         assert self._keyring is not None
         self._keyring.renew_due(**describe_lease(lease), limit_s=ATTEMPT_S)
@@ -343,18 +357,25 @@ class Work:
         return self._keyring.read_last_day() if self._keyring.keys else None
 
     def note_purchase(self, pressed_at: float) -> None:
-        """Store that the user has gone to the shop, so that a payment is noticed in a minute."""
+        """Store that the user opened the shop's page at the time ``pressed_at``.
+
+        The license keys are then renewed more often for a while, so that a payment is noticed
+        within a minute.
+        """
         if self._keyring is not None:
             self._keyring.note_purchase(pressed_at)
 
     def repeat_with_key(self) -> None:
-        """Note "Try again", so that the next `check_out` or `refresh` also asks the shop."""
+        """Make the next `check_out` or `refresh` also try to renew the stored license keys.
+
+        The dialog calls this when the user presses "Try again".
+        """
         self._is_repeated = True
 
     def deactivate(self, lease: Lease | None) -> None:
-        """Deactivate the product's keys, and move the lease to a seat or a trial if there is any.
+        """Deactivate the product's license keys, and move ``lease`` to a seat or trial if it can.
 
-        Raises ActivationRefused, ShopUnreachable or ConfigError if a key has to stay.
+        Raises ActivationRefused, ShopUnreachable or ConfigError if a key cannot be deactivated.
         """
         assert self._keyring is not None
         before = self._keyring.read()
@@ -371,7 +392,11 @@ class Work:
         return Keyring(product, self.license_file, self._keys, self.feature, version)
 
     def _start_with_key(self, attempt: Callable[[], Lease]) -> Lease:
-        """Check out with ``attempt``. If a bought license has ended, renew it before a trial."""
+        """Check out by calling ``attempt``, and renew the stored license keys if that is needed.
+
+        It is needed if the checkout fails, or if a bought license has ended and the user would
+        otherwise be left with a trial.
+        """
         if self._keyring is None or not self._keyring.has_lapsed():
             return self._try_with_key(attempt)
         try:
@@ -388,7 +413,11 @@ class Work:
         return lease
 
     def _try_with_key(self, attempt: Callable[[], Result]) -> Result:
-        """Call ``attempt``. If it fails and a kept key then brings a license, call it again."""
+        """Call ``attempt``, which is a checkout or a refresh, and return its result.
+
+        If it fails, the stored license keys are renewed at the shop. If the license file then has a
+        bought license, ``attempt`` is called once more.
+        """
         try:
             return attempt()
         except ClientClosed:
@@ -399,7 +428,7 @@ class Work:
         return attempt()
 
     def _ask_shop(self) -> bool:
-        """Renew the kept keys now; return whether ``license_file`` then has a bought license."""
+        """Renew the stored license keys now; return whether there is then a bought license."""
         if (keyring := self._keyring) is None or not keyring.read() or not keyring.product.renews:
             return False
         self.is_asking_shop = True
