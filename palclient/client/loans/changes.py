@@ -72,8 +72,9 @@ def borrow_flow(
 ) -> Flow[BorrowedSeat]:
     """Borrow seats for ``for_s`` seconds, and store the loan in a file.
 
-    The seats of the lease ``record``, or else of a lease that fits, become the borrowed ones if the
-    master agrees. If the user has a loan for that lease already, it is extended.
+    If the lease ``record`` has a seat, that seat becomes the borrowed one, so the user does not
+    take a second. Without ``record``, a running lease that matches ``asked`` is used in the same
+    way. If that lease is on a loan already, the loan is extended.
     """
     session, servers = call.session, _find_servers(call, policy)
     # A loan whose answer was lost may hold the very seat that is asked for now.
@@ -118,7 +119,11 @@ def _list_uses(leases: LeaseTable) -> list[BorrowedUse]:
 def _extend_own_loan(
     servers: LoanServers, request: BorrowRequest, record: LeaseRecord
 ) -> Flow[BorrowedSeat | None]:
-    """Extend the loan that a lease uses, or an unused one that fits it; None if there is none."""
+    """Extend the loan that the lease ``record`` uses; return None if there is no loan to extend.
+
+    If the lease has an ordinary seat, and its user has an unused loan that fits, that loan is
+    extended. The lease then moves to it and gives its ordinary seat back.
+    """
     session = servers.session
     if isinstance(use := session.leases.find_use(record.id), BorrowedUse):
         return (yield from extend(servers, use.stored.path, request))
@@ -148,7 +153,7 @@ def _extend_own_loan(
 
 
 def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
-    """Move a lease to the loan that the caller has locked; False if the lease was returned."""
+    """Move the lease ``record`` to the locked loan ``stored``; False if it has been checked in."""
     events = loans.move(session, record, stored)
     session.watch_moved(record.id, events or [])
     return events is not None
@@ -207,7 +212,7 @@ def _is_unconfirmed(stored: StoredSeat) -> bool:
 def _ask_for_loan(
     servers: LoanServers, request: BorrowRequest, stored: StoredSeat
 ) -> Flow[Borrowed]:
-    """Ask the master for a loan, and write its answer into the file."""
+    """Ask the master for a loan, and write its answer into the loan's file ``stored``."""
     seat = stored.seat
     ended = yield from servers.ask(request)
     if isinstance(ended, Served) and isinstance(ended.reply, Borrowed):
@@ -243,13 +248,15 @@ def return_flow(
     return_used: Callable[[LeaseRecord], Flow[None]],
     return_unused: Callable[[StoredSeat], Flow[None]],
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the user's loans of a feature to the servers; the result describes these loans.
+    """Give the user's loans of a feature back to the servers; the result lists these loans.
 
-    ``return_used`` is called for a loan that a lease in one of the sessions ``users`` uses, and
-    ``return_unused`` for any other loan.
+    Each loan is given back by one of two callbacks. ``return_used`` handles a loan that a running
+    lease uses, and ``return_unused`` any other loan. ``users`` are the sessions to search for such
+    leases.
 
     Raises:
-        ConfigError: There is none, or it is in use, or is of another computer, user or triad.
+        ConfigError: The user has no loan of the feature, or another program uses the loan, or the
+            loan belongs to another computer, user or triad.
         TriadUnavailable: No master answered; the seats stay borrowed.
     """
     # Unconfirmed ones last: release 0.3.0 stores an unanswered extension as one, and the file of
@@ -270,17 +277,21 @@ def return_flow(
 
 
 def return_lease_flow(call: FollowingCall, record: LeaseRecord, policy: RetryPolicy) -> Flow[None]:
-    """End the loan of a lease, which keeps the seats as ordinary ones. Raises PalError."""
+    """End the loan that the lease ``record`` uses; the lease keeps the seats and renews them.
+
+    Raises PalError.
+    """
     return _return_used(_find_servers(call, policy), record)
 
 
 def end_loan_flow(
     call: FollowingCall, record: LeaseRecord, policy: RetryPolicy, take_free_seat: Flow[object]
 ) -> Flow[None]:
-    """End a loan that is about to run out, and let its lease go on with a seat of the servers.
+    """End a loan that is about to run out, and give the lease ``record`` an ordinary seat.
 
-    The lease keeps the seats of the loan. If other programs use them too, or the server is older
-    than 0.4.0, ``take_free_seat`` moves the lease instead. Raises PalError.
+    Normally the borrowed seats become the lease's ordinary seats. That is not possible if other
+    programs share the loan, or the server is older than 0.4.0. Then the flow ``take_free_seat`` is
+    run, which checks out a free seat for the lease. Raises PalError.
     """
     session = call.session
     use, former = _get_use(session, record), record.grant
@@ -304,7 +315,10 @@ def end_loan_flow(
 
 
 def _is_extended(stored: StoredSeat, loan_id: str) -> bool:
-    """Return whether the loan that had this id was extended, or may have been."""
+    """Return whether the loan ``stored`` has been extended since its id was ``loan_id``.
+
+    An extension that was sent and has got no answer counts too.
+    """
     seat = stored.content
     return not isinstance(seat, str) and (seat.id != loan_id or bool(stored.read_extension()))
 
@@ -378,9 +392,10 @@ def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 
 
 def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -> Flow[None]:
-    """End the loan that a lease uses, and let the lease keep the seats as ordinary ones.
+    """End the loan that the lease ``record`` uses; the lease keeps the seats and renews them.
 
-    With ``only_id``, raises ConfigError if an extension has given the loan another id.
+    If ``only_id`` is given, the loan is ended only while it still has this id. If an extension has
+    changed the id, ConfigError is raised.
     """
     session = servers.session
     with LeaseChange(servers, record) as change:
@@ -410,9 +425,11 @@ def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
 
 
 def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow[StoredSeat]:
-    """Prepare the return of a lease's loan: lock its files, and let the lease depend on renewals.
+    """Take the lease ``record`` off its loan, as the first step of returning that loan.
 
-    Returns the locked files. Raises PalError, and keeps the loan, unless its lender answers.
+    From then on the lease is valid for one ttl, like an ordinary lease. The result is the loan's
+    files, locked. If the servers that lent the seat do not answer, PalError is raised and the lease
+    stays on the loan. With ``only_id``, the loan must still have this id.
     """
     session, feature = servers.session, record.grant.feature
     use = _get_use(session, record)
@@ -438,9 +455,11 @@ def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow
 def _take_from_lease(
     session: Session, record: LeaseRecord, stored: StoredSeat, only_id: str
 ) -> None:
-    """Lock a lease's loan for its return, and let the lease depend on renewals from now on.
+    """Lock the loan ``stored`` for its return, and make ``record`` an ordinary lease again.
 
-    Raises ConfigError if another program uses the loan, or the lease has ended.
+    The lease is then valid for one ttl, instead of until the end of the loan. Raises ConfigError if
+    another program uses the loan, if the lease has ended, or if ``only_id`` is given and the loan
+    was extended since it had this id.
     """
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
@@ -463,9 +482,10 @@ def _take_from_lease(
 
 
 def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat: SeatFile) -> bool:
-    """Put a lease back on its loan, after a return that no master can have received.
+    """Put a lease back on its loan, after a request to return the loan has reached no master.
 
-    Returns False if the mark ``is_returning`` cannot be removed from the loan's file.
+    ``seat`` is the content that the loan's file had before it was marked as being returned. Returns
+    False if that content cannot be written back.
     """
     try:
         if stored.content != seat:
@@ -486,10 +506,11 @@ def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat
 
 
 def settle_flow(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
-    """Bring the loans of a feature in line with the servers; return whether that freed seats.
+    """Reconcile the user's loan files of a feature with the servers; True if seats were freed.
 
-    Ends the loans that the administrator has removed, and finishes the borrowings, extensions and
-    returns that got no answer. What fails now is tried again at the next checkout.
+    Loans that the administrator has removed are marked as ended. Requests to borrow, extend or
+    return that got no answer earlier are finished. Whatever fails now is tried again at the next
+    checkout.
     """
     servers, is_freed = LoanServers(session, policy), False
     try:
@@ -555,6 +576,9 @@ def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
 
 
 def _end_now(seat_id: str, seat: SeatFile) -> SeatFile:
-    """Return a loan's content with its end set to now, unless an extension changed its id."""
+    """Return a copy of the loan ``seat`` that ends now at the latest, if its id is ``seat_id``.
+
+    A loan with another id has been extended meanwhile, and is returned unchanged.
+    """
     until = min(seat.until, wall_clock.read_clock())
     return replace(seat, until=until) if seat.id == seat_id else seat

@@ -1,7 +1,8 @@
 """Extend a loan: ask for a new loan that replaces it, and store that in the same file.
 
-A master never shortens a loan in this way. So the file stays usable until its former end, even if
-the answer is lost. But until the outcome is known, a return must name the old and the new id.
+A master never shortens a loan by an extension. So the loan stays usable until its former end, even
+if the answer is lost. An extension gives the loan a new checkout id. While the answer is missing,
+the servers may know either id, so a return of the loan must give back both.
 """
 
 from __future__ import annotations
@@ -86,7 +87,10 @@ def _make_request(
 
 
 def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
-    """Warn that the master lent a second seat instead of extending; return the one ending first."""
+    """Give back one of two loans, after a master has lent a second seat instead of extending.
+
+    The loan that ends first is given back, and a warning is logged.
+    """
     logs.write(
         "warning",
         "%s: the license server could not extend the loan, which those older than 0.4.0 often"
@@ -100,10 +104,13 @@ def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 
 
 def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
-    """Finish a loan's open extension: learn its outcome, and return the id that is left over.
+    """Finish an extension of the loan ``stored`` that was interrupted or got no answer.
 
-    The caller holds the lock of `begin_change`. Afterwards the servers know the loan only by the id
-    in its file. The result says whether seats were freed. Raises PalError.
+    An extension asks for a new checkout id, so the servers may hold the old id, the new one, or
+    both. This finds out which, keeps one in the loan's file, and gives the other back. The result
+    says whether an id was given back.
+
+    The caller must have called ``stored.begin_change()``. Raises PalError.
     """
     notes, seat = stored.read_notes(), stored.content
     if notes is None or (extension := notes.extension) is None or isinstance(seat, str):
@@ -120,9 +127,10 @@ def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
 def _repeat(
     servers: LoanServers, stored: StoredSeat, notes: LoanNotes, extension: Extension
 ) -> Flow[str]:
-    """Send an unanswered extension again, and store the loan if the master has extended it.
+    """Repeat an unanswered request to extend a loan, and store the result if it was granted.
 
-    Returns the id of an unwanted loan that the caller must give back, or "".
+    If the master has made a separate, unwanted loan instead, the result is that loan's id, which
+    the caller must give back. Otherwise the result is "".
     """
     seat, now = stored.seat, wall_clock.read_clock()
     request = _make_request(seat, notes, extension, NO_MORE_S)
@@ -150,7 +158,7 @@ def _settle_file(path: Path, servers: LoanServers) -> Flow[None]:
 
 
 def _tell_leases(servers: LoanServers, path: Path) -> None:
-    """Update the end of each of the session's leases that uses the loan in this file."""
+    """Give each lease that uses the loan in the file ``path`` the loan's new end, if it has one."""
     for use in servers.session.leases.list_uses():
         if isinstance(use, loans.BorrowedUse) and use.stored.path == path:
             loans.follow_extension(servers.session, use.record)

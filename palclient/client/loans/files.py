@@ -54,8 +54,8 @@ def get_directory() -> Path:
 def get_owner(seat: SeatFile | None = None) -> Owner:
     """Return the ids of this computer and user, to which loans are bound.
 
-    If ``seat`` was bound to this computer's network address by release 0.1.0, that address is
-    returned in place of the machine id.
+    Release 0.1.0 bound some loans to the computer's network address instead of its machine id. If
+    ``seat`` is such a loan, the result has that address, so that the loan still matches.
     """
     owner = Owner(machine=read_machine_id() or _read_address(), user=read_user_id())
     if seat is not None and seat.explain_other_owner(owner):
@@ -72,14 +72,20 @@ def _read_address() -> str:
 
 
 class _FileLock:
-    """A lock that ends with its process. Where files cannot be locked, everybody gets it."""
+    """A lock on a file, which the system releases when the process ends.
+
+    If the file cannot be opened, or its file system has no locks, `acquire` always succeeds.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.file: BinaryIO | None = None
 
     def acquire(self, *, shared: bool = False) -> bool:
-        """Release the lock if it is held, and try to get it anew. Waits 0.5 s if ``shared``."""
+        """Try to lock the file, and return whether that worked. A lock held before is released.
+
+        An exclusive lock is tried once. A ``shared`` lock is waited for, for 0.5 s at most.
+        """
         self.release()
         try:
             file = open(self.path, "a+b", buffering=0)  # noqa: SIM115 - open while it is held
@@ -102,7 +108,7 @@ _held_locks: WeakSet[_FileLock] = WeakSet()
 
 
 def _release_in_child() -> None:
-    """In a forked child, close the inherited lock files, or they stay locked until it ends."""
+    """In a forked child, close the inherited lock files, so that the child keeps no loan locked."""
     for lock in tuple(_held_locks):
         lock.release()
 
@@ -112,7 +118,10 @@ if sys.platform != "win32":
 
 
 class StoredSeat:
-    """The files and locks of one loan. ``content`` is its `SeatFile`, or why that is unreadable."""
+    """The files and locks of one loan.
+
+    ``content`` is the parsed loan file (a `SeatFile`), or a text that says why it cannot be read.
+    """
 
     def __init__(self, path: Path, content: SeatFile | str) -> None:
         self.path = path
@@ -135,12 +144,15 @@ class StoredSeat:
         self.content = _read_content(self.path)
 
     def write(self, content: SeatFile) -> None:
-        """Replace the loan's file, under the lock of `begin_change`. Raises ConfigError."""
+        """Replace the loan's file. Call `begin_change` first. Raises ConfigError."""
         _write(self.path, content.encode())
         self.content = content
 
     def read_notes(self) -> LoanNotes | None:
-        """Return the loan's ``.notes`` file; None if it has none, as with an earlier release."""
+        """Read the loan's ``.notes`` file, which names its holder and any unfinished extension.
+
+        Returns None if that file is missing, as for a loan made by an earlier release.
+        """
         try:
             with open_when_free(str(self._notes_path)) as file:
                 return read_notes(file.read(MAX_BYTES))
@@ -148,12 +160,12 @@ class StoredSeat:
             return None
 
     def read_extension(self) -> Extension | None:
-        """Return the extension of the loan that was asked for and is not finished; else None."""
+        """Return the loan's unfinished request for an extension, or None if there is none."""
         notes = self.read_notes()
         return None if notes is None else notes.extension
 
     def write_notes(self, notes: LoanNotes) -> None:
-        """Write the ``.notes`` atomically, under the lock of `begin_change`. Raises ConfigError."""
+        """Replace the loan's ``.notes`` file. Call `begin_change` first. Raises ConfigError."""
         _write(self._notes_path, notes.encode())
 
     def remove(self) -> None:
@@ -167,7 +179,7 @@ class StoredSeat:
         self.content = GONE
 
     def begin_change(self) -> bool:
-        """Lock the loan's files for writing, and read them again; False if they are locked."""
+        """Lock the loan's files for writing and reread them; False if another writer has them."""
         return self._acquire(self._change)
 
     def end_change(self) -> None:
@@ -177,7 +189,7 @@ class StoredSeat:
     def update(self, change: Callable[[SeatFile], SeatFile]) -> None:
         """Pass the loan's file through ``change``, and write it back. Raises ConfigError.
 
-        Does nothing if the file is gone or unreadable, or is locked for writing.
+        Does nothing if the file is gone or unreadable, or if another writer has locked it.
         """
         other = StoredSeat(self.path, self.content)
         try:
@@ -203,9 +215,10 @@ class StoredSeat:
         return True
 
     def share(self, group: str) -> bool:
-        """Turn the exclusive lock of `take` into one that the programs of a DUP_GROUP can share.
+        """Turn this program's exclusive lock on the loan into a lock that ``group`` can share.
 
-        Returns False if a program outside ``group`` has got the lock in between.
+        ``group`` identifies the programs that may share the seat under DUP_GROUP. The lock is free
+        for a moment during the change; the result is False if another program took it then.
         """
         file = self._use.file
         if file is None or not group:
@@ -218,7 +231,10 @@ class StoredSeat:
         return self.join(group)
 
     def join(self, group: str) -> bool:
-        """Take a shared lock on a loan that is used by ``group``; False if that group has none."""
+        """Share the lock on this loan with the programs that use it; return whether that worked.
+
+        It works only if those programs belong to ``group``, which shares seats under DUP_GROUP.
+        """
         if group and self._acquire(self._use, shared=True):
             self.group = group
             if (file := self._use.file) is None:
@@ -250,7 +266,10 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
-    """Write the files of a new loan, locked both for use and for writing. Raises ConfigError."""
+    """Create the files of a new loan, and return them with both of their locks held.
+
+    No other program can use or rewrite the loan until they are released. Raises ConfigError.
+    """
     stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     with suppress(OSError):  # `write` reports it
         make_private_directory(stored.path.parent)
@@ -267,7 +286,10 @@ def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
 
 
 def remove_leftovers() -> None:
-    """Delete ``.notes`` files without a loan, which earlier releases leave when they return one."""
+    """Delete each ``.notes`` file whose loan file is gone.
+
+    Earlier releases do not know these files, and leave them behind when they return a loan.
+    """
     with suppress(ConfigError):
         for notes in get_directory().glob("*.notes"):
             if not os.path.lexists(path := notes.with_suffix(".json")):

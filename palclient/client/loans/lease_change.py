@@ -11,14 +11,15 @@ from palclient.core.lease_table import LeaseRecord
 
 
 class LeaseChange:
-    """Reserves a lease for one borrowing, extension or return, which gives its seats another id.
+    """Marks a lease as busy while its seat is being borrowed, or its loan extended or returned.
 
-    Until the master has answered, it is open which id holds the seats. So no second change begins
-    meanwhile, ``refresh()`` waits, and a master that no longer knows the former id does not end the
-    lease.
+    Each of these requests gives the seat a new checkout id. Until the master has answered, the
+    client cannot know whether the old or the new id holds the seat. So while the mark is set, other
+    such requests and ``refresh()`` wait, and the lease is not lost if a master says that the old id
+    is unknown.
 
-    The reservation ends with the ``with`` block, or after `finish_in_background` with the last
-    attempt. If ``record`` is None, as for a loan that no lease uses, nothing is reserved.
+    The mark is removed at the end of the ``with`` block, or when the work passed to
+    `finish_in_background` has ended. If ``record`` is None, no lease is marked.
     """
 
     def __init__(self, servers: LoanServers, record: LeaseRecord | None) -> None:
@@ -34,7 +35,10 @@ class LeaseChange:
             self._end()
 
     def begin(self) -> Flow[None]:
-        """Reserve the lease, once no other change has it. Raises ConfigError at the deadline."""
+        """Mark the lease as busy, after waiting for any other change of its loan to end.
+
+        Raises ConfigError if the other change outlasts the timeout.
+        """
         record, leases = self._record, self._servers.session.leases
         if record is not None:
             yield from self._servers.wait_for_turn(
@@ -44,7 +48,10 @@ class LeaseChange:
     def finish_in_background(
         self, attempt: Callable[[LoanServers], Flow[None]], clean_up: Callable[[], None]
     ) -> None:
-        """Keep the lease reserved while the renewal thread repeats ``attempt``; then clean up."""
+        """Have the renewal thread repeat ``attempt`` until it succeeds, then call ``clean_up``.
+
+        The lease stays marked as busy until then, even after the ``with`` block has ended.
+        """
 
         def end() -> None:
             clean_up()

@@ -77,7 +77,7 @@ class LoanServers:
         raise explain_failure(request, ended)
 
     def wait_for(self, is_ready: Callable[[], bool]) -> Flow[bool]:
-        """Wait until the deadline at most; return whether the condition came true."""
+        """Wait until ``is_ready()`` is true and return True; return False if time runs out."""
         while not is_ready():
             if (now := monotonic()) >= self._deadline:
                 return False
@@ -85,7 +85,10 @@ class LoanServers:
         return True
 
     def wait_for_turn(self, begin: Callable[[], bool], feature: str) -> Flow[None]:
-        """Call ``begin`` until it gets the lock to change a loan; ConfigError at the deadline."""
+        """Call ``begin``, which tries to lock a loan or lease, until it returns True.
+
+        Raises ConfigError, with a message that names ``feature``, if the time runs out first.
+        """
         if not (yield from self.wait_for(begin)):
             raise ConfigError(
                 f"The seat of {feature} is just being borrowed, extended or returned.",
@@ -96,9 +99,10 @@ class LoanServers:
     def repeat_later(
         self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None] = lambda: None
     ) -> None:
-        """Have the renewal thread repeat an attempt until it raises nothing, then call ``end``.
+        """Have the renewal thread repeat ``attempt`` until it succeeds, and then call ``end``.
 
-        ``end`` is also called when the client closes, or has had no lease for some seconds.
+        The repetition also stops, and ``end`` is called, when the client closes or has had no lease
+        for some seconds.
         """
         if not self.session.is_foreign:
             self.session.submit(self._repeat(attempt, end))
@@ -140,7 +144,7 @@ def explain_no_loan(request: CheckoutRequest, ended: Served | Unanswered) -> Pal
 
 
 def explain_other_triad(seat: SeatFile, node: str) -> ConfigError:
-    """Return the error for a return to servers that have not lent the seat."""
+    """Return the error for an attempt to give a loan back to servers that did not lend it."""
     return ConfigError(
         f"The seat of {seat.feature} cannot be returned to {node}: another triad has lent it.",
         advice="The seat stays borrowed. Name the servers from which it was borrowed.",

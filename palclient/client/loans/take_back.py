@@ -39,7 +39,10 @@ class TakeBack:
 
     @property
     def _is_wanted(self) -> bool:
-        """Whether the lease still needs the seats: it is not returned, and has the same id."""
+        """Whether the lease still wants the loan's seats as ordinary ones.
+
+        It does not if it was checked in, or has got another source or checkout id meanwhile.
+        """
         return self._session.leases.is_at_servers(self._record.id) and self.move.has_lease_id
 
     def attempt(self, servers: LoanServers) -> Flow[None]:
@@ -57,9 +60,9 @@ class TakeBack:
         self._session.returns.requested.discard(self._seat.id)
 
     def _ask(self, servers: LoanServers) -> Flow[bool]:
-        """Ask the master to turn the loan into seats of the lease; return whether the loan ended.
+        """Ask the master to end the loan and give its seats to the lease; True if the loan ended.
 
-        After False, the lease no longer relies on the loan, and the caller returns the loan.
+        If the result is False, the caller must give the loan back with a plain return.
         """
         leases, record = self._session.leases, self._record
         ended = yield from self.move.send(servers.ask(self._request))
@@ -95,7 +98,7 @@ class TakeBack:
         change.finish_in_background(self.attempt, self.end)
 
     def end(self) -> None:
-        """Unlock the loan's files. If the lease has not got the seats, let it claim some now."""
+        """Unlock the loan's files. If the lease did not get the loan's seats, start its claim."""
         must_claim = self._is_suspended or not self._is_done
         if must_claim and not self._session.is_foreign and self._is_wanted:
             # Before the files are unlocked: another program may then return the loan.

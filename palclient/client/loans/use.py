@@ -28,7 +28,7 @@ NewLease = TypeVar("NewLease")
 def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
     """Return the borrowed seats of this user, and remove the files of those that have ended.
 
-    ``verifier`` checks the answers in their files, if only signed ones count.
+    With a ``verifier``, a loan is listed as unusable unless its grant has a valid signature.
     """
     shown = []
     for stored in read_seats():
@@ -41,7 +41,10 @@ def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
 
 
 def has_ended(stored: StoredSeat) -> bool:
-    """Return whether a loan is over, counting an unanswered extension as if it was granted."""
+    """Return whether a loan's time is over.
+
+    If a request to extend it has got no answer, the end that was requested must have passed too.
+    """
     if not isinstance(stored.content, SeatFile) or wall_clock.read_clock() < stored.content.until:
         return False
     extension = stored.read_extension()
@@ -103,7 +106,7 @@ class BorrowedUse:
         self.stored.release()
 
     def forget(self) -> None:
-        """Unlock the loan without writing its file: in a forked child, or for a dropped lease."""
+        """Unlock the loan without recording the time of its last use in its file."""
         self.stored.release()
 
 
@@ -114,9 +117,10 @@ def use_seat(
     reasons: list[str],
     new_record: Callable[..., LeaseRecord],
 ) -> NewLease | None:
-    """Check out a borrowed seat that fits; None if there is none.
+    """Return a new lease on one of the user's loans; None if no loan fits ``request``.
 
-    The reason why each other seat is unusable is appended to ``reasons``.
+    ``new_record`` and ``new_lease`` create the lease's record and its public object. For each loan
+    of the feature that cannot be used, a sentence that says why is appended to ``reasons``.
     """
     stored = take_seat(session, request, reasons)
     if stored is None:
@@ -172,9 +176,10 @@ def follow_extension(session: Session, record: LeaseRecord) -> bool:
 
 
 def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Event] | None:
-    """Move a lease to the loan that the caller has locked, and unlock its former loan.
+    """Move the lease ``record`` to the loan ``stored``, which the caller has locked.
 
-    Returns the events for the caller to report; None if the lease was returned meanwhile.
+    A loan that the lease used before is unlocked. The result is the events that the caller must
+    report, or None if the lease has been checked in meanwhile.
     """
     grant, until = _read_grant(session, stored, replace(record.request(), id=record.id))
     former = session.leases.find_use(record.id)
@@ -187,7 +192,7 @@ def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Even
 def _read_grant(
     session: Session, stored: StoredSeat, request: CheckoutRequest
 ) -> tuple[Grant, float]:
-    """Return the grant for a lease that uses a loan, and the loan's end on the lease's clock."""
+    """Return the grant for a lease that uses a loan, and the loan's end in monotonic time."""
     seat, now = stored.seat, monotonic()
     left_s = seat.until - wall_clock.read_clock()
     if session.verifier is not None:
@@ -234,7 +239,10 @@ def take_seat(
 
 
 def _lock_for(stored: StoredSeat, request: CheckoutRequest) -> str:
-    """Lock a loan for use, alone or shared under DUP_GROUP. Return why not, or "" on success."""
+    """Lock a loan for a checkout; return "" on success, or else the reason for the failure.
+
+    The lock is exclusive, unless DUP_GROUP lets several programs share the seat.
+    """
     seat = stored.seat
     group = seat.sharing_key(request.holder)
     # Twice, since another program may have had the lock only to see whether the seat is in use.

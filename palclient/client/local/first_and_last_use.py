@@ -19,12 +19,17 @@ _READ_BYTES = 4096
 
 
 class FirstAndLastUse:
-    """When one local license or trial was first and last used, in seconds since 1970, or None.
+    """The stored times of the first and the last use of one local license or trial.
 
-    The times are stored in one file for each of ``names``. A trial has one name for each publisher
-    key, as releases up to 0.3.0 expect, and also the name ``trial``, so that a new key does not
-    restart it. A file is ignored if its first use is before ``since``, or if it is damaged: a user
-    could delete it anyway.
+    ``first_at`` and ``used_at`` are in seconds since 1970, or None if no use is known. The same
+    times are written to several files in the state folder. Damaged files are ignored.
+
+    Args:
+        names: Each name gives one file. A trial has a name for each publisher's key, since releases
+            up to 0.3.0 look for those files.
+        trial: The name of one more file, which depends on no key. It keeps a trial from starting
+            again when the publisher changes keys.
+        since: A file with a first use before this time is ignored, as written under a wrong clock.
     """
 
     def __init__(self, *names: str, trial: str = "", since: float = 0.0) -> None:
@@ -36,9 +41,10 @@ class FirstAndLastUse:
         self.used_at: float | None = None
 
     def read(self) -> dict[Path, tuple[float, float] | None]:
-        """Set ``first_at`` and ``used_at`` from the files; return these two times for each file.
+        """Load ``first_at`` and ``used_at``: the earliest and the latest use in any stored file.
 
-        Raises ConfigError if a file cannot be read, or was written by a newer palclient.
+        The result maps each file to its own first and last use, or to None if it has none. Raises
+        ConfigError if a file cannot be read, or was written by a newer palclient.
         """
         folder = find_state_directory("palclient") / "local"
         stored = {folder / name: _read_times(folder / name, self._since) for name in self._files}
@@ -48,7 +54,10 @@ class FirstAndLastUse:
         return stored
 
     def note(self, at: float) -> None:
-        """Record a use; the latest time never goes back. Raises ConfigError."""
+        """Store ``at`` as the time of last use, unless a later use is stored. Raises ConfigError.
+
+        If no use was stored before, ``at`` also becomes the time of first use.
+        """
         stored = self.read()
         first_at = at if self.first_at is None else self.first_at
         used_at = max(at, self.used_at or 0.0)

@@ -82,10 +82,11 @@ def install_for(
     feature: str = "",
     version: str = "0",
 ) -> tuple[LicenseFile, LicenseFile]:
-    """Add a license to the file ``target``; return the file's former content and the new license.
+    """Add the license ``source`` to the license file ``target``.
 
-    This is `install_license` without the check of its arguments. With a ``feature``, only a license
-    for that feature is accepted. Damaged lines are only logged, so the caller must tell the user.
+    Returns the former content of ``target``, and the parsed new license. With a ``feature``, a
+    license that does not cover this feature and ``version`` is refused. Unlike `install_license`,
+    this gives no ``RuntimeWarning`` for damaged lines, so the caller must tell the user of them.
     """
     new = check_installable(
         source if isinstance(source, bytes) else str(source), feature, version, keys
@@ -110,9 +111,10 @@ def install_for(
 
 
 def remove_lines(target: str, choose: Callable[[LicenseFile], Collection[FeatureLine]]) -> set[str]:
-    """Remove the lines that ``choose`` picks from the file; return the signatures that stay.
+    """Remove the lines that ``choose`` picks from the license file ``target``.
 
-    A file without other licenses is deleted. Raises ConfigError, and then the file is unchanged.
+    Returns the signatures of the remaining lines. If no license line remains, the file is deleted.
+    Raises ConfigError, and then the file is unchanged.
     """
     path = Path(target)
     try:

@@ -91,12 +91,15 @@ class LocalLicense:
 
     @property
     def last_day(self) -> date | None:
-        """The last valid day in UTC, with the extensions of a trial; None if it is permanent."""
+        """The last valid day in UTC; None if the license is permanent.
+
+        For a trial, this includes the days of unused trials that will follow it.
+        """
         return _day_of(self.ends_at + self.extension_s - 1) if self.ends_at < inf else None
 
     @property
     def is_unused_trial(self) -> bool:
-        """Whether it is a trial of some days from the first use, and has not been used yet."""
+        """Whether this is a trial that runs for some days from its first use, and has not begun."""
         return bool(find_trial_days(self.line)) and self.uses.first_at is None
 
     def note_use(self) -> None:
@@ -109,10 +112,11 @@ class LocalLicense:
 
 
 class _Objection(NamedTuple):
-    """Why a license line cannot be used: a key of ``_CODES``, and a sentence for the error.
+    """Why a line of a local license cannot be used.
 
-    ``ended`` is set for a license that has run out. Its end is then recorded, so that setting the
-    clock back does not revive it.
+    ``cause`` is a short name such as "version", and ``why`` is the text for the error message. If
+    the line has expired, ``ended`` is its license. The caller then stores that the end was reached,
+    so that setting the clock back does not make the line valid again.
     """
 
     cause: str
@@ -131,7 +135,7 @@ class LocalUse:
 
     @staticmethod
     def make_grant(found: LocalLicense, request: CheckoutRequest) -> tuple[Grant, float]:
-        """Return the grant for a lease that uses a license, and the instant of its end."""
+        """Return the grant for a lease on the license ``found``, and its end in monotonic time."""
         now, at, line = monotonic(), wall_clock.read_clock(), found.line
         left_s = found.ends_at - at
         grant = Grant(
@@ -157,7 +161,7 @@ class LocalUse:
         return grant, now + left_s
 
     def end(self) -> None:
-        """Note until when the license was used."""
+        """Store the present time as the license's last use, since the lease stops using it."""
         with suppress(ConfigError):
             self.found.note_use()
 
@@ -174,9 +178,9 @@ def begin_use(
     only: Kind = None,
     beside: str | None = None,
 ) -> LocalLicense:
-    """Return the best usable line for a feature, and record its use, which starts a trial.
+    """Return the license that `find_license` chooses, and store that it is being used now.
 
-    Takes the arguments of `find_license`. Raises LocalLicenseRefused.
+    For a trial that has not been used before, this starts its days. Raises LocalLicenseRefused.
     """
     found = find_license(path, feature, version, keys, only=only, beside=beside)
     try:
@@ -200,10 +204,18 @@ def find_license(
     beside: str | None = None,
     at: float | None = None,
 ) -> LocalLicense:
-    """Return the best line of a file for this feature. Blocks for reading it; starts no trial.
+    """Return the usable line for a feature in the license file ``path``. Starts no trial.
 
-    The usable lines of the file ``beside`` count, too, but an error is always about ``path``.
-    With ``at``, in seconds since 1970, the file is judged as of that time and nothing is recorded.
+    A bought line is preferred to a trial. Blocks for reading the file.
+
+    Args:
+        path: The file to read. An error always describes this file.
+        feature: The feature that the line must license.
+        version: The version that the line must cover.
+        keys: The publisher's keys, one of which must have signed the line.
+        only: Consider only "trial" or only "bought" lines; None considers both.
+        beside: A second license file, whose usable lines are candidates too.
+        at: Judge the lines as of this time, in seconds since 1970, and store no time of use.
 
     Raises:
         LocalLicenseRefused: No line can be used.
@@ -223,7 +235,7 @@ def find_license(
 
 
 def _name_trial_file(refusal: LocalLicenseRefused) -> None:
-    """Reword a refusal so that it names the trial file, which came with the program."""
+    """Change the message of ``refusal`` to say "the trial file" instead of "the license file"."""
     refusal.args = (refusal.message.replace("the license file", "the trial file", 1),)
     if refusal.cause in _DAMAGED:
         refusal._hint = "trial"  # noqa: SLF001 - not for applications
@@ -255,9 +267,10 @@ def check_installable(
     *,
     among: Collection[str] | None = None,
 ) -> LicenseFile:
-    """Read a license from a path or bytes, and check that it can serve this computer, now or later.
+    """Parse a license, and check that this computer can use one of its lines, now or later.
 
-    An empty ``feature`` stands for any. With ``among``, only lines with these signatures count.
+    ``source`` is a path or the license's bytes. Only lines for ``feature`` are checked, or all
+    lines if it is empty. With ``among``, a line is checked only if its signature is in that list.
 
     Raises:
         LocalLicenseRefused: No line could ever be used.
@@ -308,11 +321,11 @@ def read_today() -> date:
 
 
 def _choose(usable: list[LocalLicense]) -> LocalLicense:
-    """Return the bought line that ends last, or else a trial.
+    """Pick the license to use: the bought one that ends last, or a trial if none is bought.
 
-    A trial that has begun is used up before another begins, or their days would overlap. With 3
-    days left of one trial and an unused trial of 14 days, the first is returned, with 14 days as
-    its ``extension_s``.
+    A trial that has begun is preferred to an unused one, so that the two do not run down at once.
+    For example, if one trial has 3 days left and another of 14 days is unused, the result is the
+    first, with the 14 days that will follow as its ``extension_s``.
     """
     best = max(usable, key=lambda each: (not each.is_trial, not each.is_unused_trial, each.ends_at))
     if not best.is_trial:
