@@ -32,7 +32,7 @@ DEFAULT_TIMEOUT_S = 10.0
 
 
 class Defaults(Value):
-    """The defaults of a client for arguments that its methods omit.
+    """A client's default timeout, retry policy and so on, for calls that omit these arguments.
 
     ``listener`` gets the events of the leases that are checked out with these defaults.
     """
@@ -52,7 +52,7 @@ class Defaults(Value):
             check_holder(self.holder)
 
     def limit_s(self, timeout: float | None) -> float:
-        """Return the argument ``timeout`` in seconds, or its default. Raises ConfigError."""
+        """Return ``timeout`` in seconds, or the default if it is None. Raises ConfigError."""
         return self.timeout_s if timeout is None else check_timeout(timeout)
 
     def changed(
@@ -64,7 +64,10 @@ class Defaults(Value):
         reacquire: str | None,
         on_event: Listener | None,
     ) -> Defaults:
-        """Return a copy with the arguments that are not None. Raises ConfigError."""
+        """Return a copy in which each argument that is not None replaces its default.
+
+        Raises ConfigError for an invalid argument.
+        """
         return replace(
             self,
             timeout_s=self.limit_s(timeout),
@@ -78,8 +81,8 @@ class Defaults(Value):
 class CheckoutArguments(Value):
     """The request of a checkout, its time limits, and whether a lost seat is reacquired.
 
-    ``offline`` says when a borrowed seat is used: ``auto`` if no master gives one, ``prefer``
-    before one is asked, or ``never``.
+    ``offline`` says when the checkout uses a borrowed seat. With ``auto`` it does so if the servers
+    give no seat, with ``prefer`` before it asks the servers, and with ``never`` not at all.
     """
 
     request: CheckoutRequest
@@ -209,7 +212,11 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
 def check_license_file(
     path: str | os.PathLike[str] | None, keys: Collection[object], name: str = "license_file"
 ) -> str | None:
-    """Return the absolute path. Raises ConfigError if there is no key to check the file with."""
+    """Return ``path`` as an absolute path, or None for None.
+
+    Raises ConfigError if a path is given without any publisher's ``keys`` to check the file's
+    signatures. ``name`` is the argument's name in error messages.
+    """
     if path is None:
         return None
     # An empty name would mean the working directory. Releases have accepted it as license_file.
@@ -226,7 +233,7 @@ def check_license_file(
 
 
 def check_timeout(seconds: float) -> float:
-    """Return the time as a float. Raises ConfigError unless it is a number from 0."""
+    """Return ``seconds`` as a float. Raises ConfigError unless it is a number of 0 or more."""
     value = as_float(seconds)
     if value is None or not value >= 0:
         raise ConfigError(f"A time in seconds must be a number from 0, got {quoted(seconds)}.")
@@ -234,12 +241,12 @@ def check_timeout(seconds: float) -> float:
 
 
 def check_ttl(seconds: float) -> float:
-    """Return ``ttl`` as a float. Raises ConfigError unless it is above 0 and at most a day."""
+    """Return a ttl as a float. Raises ConfigError unless it is above 0 and at most a day."""
     return _check_period("ttl", seconds, MAX_TTL_S)
 
 
 def check_borrow_time(seconds: float) -> float:
-    """Return ``for_s`` as a float. Raises ConfigError unless it is above 0 and within ten years."""
+    """Return a loan's length as a float. Raises ConfigError unless above 0 and within 10 years."""
     return _check_period("for_s", seconds, MAX_BORROW_S)
 
 
@@ -282,14 +289,14 @@ def describe_process() -> Holder:
 
 
 def _get_display() -> str:
-    """Return the display of X11, or in a session of Remote Desktop the computer that shows it."""
+    """Return the holder's display: the X11 display, or the name of the Remote Desktop client."""
     # On other systems a variable of that name is the user's own, and names no display.
     remote = os.environ.get("CLIENTNAME", "") if sys.platform == "win32" else ""
     return os.environ.get("DISPLAY") or ("" if remote == "Console" else remote)
 
 
 def _get_account() -> str:
-    """Return the name of this user's account. Services and containers have no variable for it."""
+    """Return this user's account name, also where no environment variable such as USER is set."""
     if sys.platform != "win32":
         import pwd
 
@@ -299,5 +306,5 @@ def _get_account() -> str:
 
 
 def _sanitize(text: str) -> str:
-    """Truncate text from the system and replace the characters that the protocol forbids."""
+    """Shorten a name, such as the host's, and replace the characters that the protocol forbids."""
     return FORBIDDEN.sub("?", text[:MAX_WORD])

@@ -1,6 +1,7 @@
 """``AsyncClient`` and ``AsyncLease``, the interface for asyncio.
 
-The flows are those of ``client.py``, run on the event loop. Renewals run on a thread here, too.
+They run the same flows as the blocking ``Client``, but on the event loop. Leases are renewed on a
+separate thread, as they are for ``Client``.
 """
 
 from __future__ import annotations
@@ -217,7 +218,10 @@ class AsyncLease(BaseLease):
         return not self.valid
 
     def _wait_while_held(self, until: float) -> Flow[None]:
-        """Wait until the lease is not valid, or the instant ``until``. Every event must wake it."""
+        """Wait until the lease is no longer valid, or until the monotonic time ``until``.
+
+        The caller must wake this flow at each event of the client, so that it sees a loss at once.
+        """
         now = monotonic()
         while self.valid and now < until:
             event = yield Step(wake_at=min(until, self._record.valid_until))
@@ -229,12 +233,12 @@ class AsyncLease(BaseLease):
         await run(flow, session.transport, session.runs)
 
     async def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
-        """Make the seats borrowed ones for ``for_s`` seconds. See `Lease.borrow`."""
+        """Turn this lease's seats into a loan for ``for_s`` seconds. See `Lease.borrow`."""
         session = self._session
         return await run(self._borrow_flow(for_s, timeout), session.transport, session.runs)
 
     async def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """End this lease's loan, and keep its seats at the servers. See `Lease.return_borrowed`."""
+        """End this lease's loan, and keep the seats by renewals. See `Lease.return_borrowed`."""
         session = self._session
         await run(self._return_borrowed_flow(timeout), session.transport, session.runs)
 

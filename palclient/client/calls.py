@@ -25,10 +25,10 @@ from palclient.values import replace
 
 
 def status_flow(session: Session, settings: Settings, timeout_s: float) -> Flow[TriadStatus]:
-    """Return the state of every server. If none is master, try the servers that are set now.
+    """Return the state of each of the session's servers.
 
-    Unlike other calls, it goes to newly named servers without asking for their cluster id first: it
-    takes no seat, and must also show servers that have no master.
+    If none is master, the INI files are read again. If they now name other servers, the result is
+    the state of those servers, whether or not they have a master.
     """
     former, began = session.route, monotonic()
 
@@ -84,7 +84,7 @@ def borrow_flow(
     *,
     record: LeaseRecord | None = None,
 ) -> Flow[BorrowedSeat]:
-    """Borrow seats for ``for_s`` seconds, following changed settings if the servers fail.
+    """Borrow seats for ``for_s`` seconds; if the servers fail, try newly configured ones.
 
     The loan takes over the seats of the lease ``record``, or else of a lease that matches the
     request. Without such a lease it takes free seats.
@@ -109,9 +109,10 @@ def borrow_flow(
 
 
 def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
-    """Return the `FollowingCall` for a request about a lease.
+    """Return a `FollowingCall` that runs a borrowing or return for the lease ``record``.
 
-    If the lease has a loan, or ``reacquire="never"``, the call never goes to another cluster.
+    If its servers fail, that object repeats the request at newly configured ones. For a lease that
+    has a loan or ``reacquire="never"``, these must belong to the lease's own cluster.
     """
     origin, grant = record.origin, record.grant
     is_tied = grant.borrowed_until or not record.reacquire
@@ -136,10 +137,10 @@ def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[No
 def return_borrowed_flow(
     call: FollowingCall, feature: str, policy: RetryPolicy, others: Sequence[Session]
 ) -> Flow[tuple[BorrowedSeat, ...]]:
-    """Return the user's loans of a feature to the servers that have lent them.
+    """Give the user's loans of a feature back to the servers that have lent them.
 
-    A lease that uses such a loan keeps its seats, if it is this client's or in a session of
-    ``others``.
+    If a running lease uses such a loan, it keeps the seats as ordinary ones. Such leases are looked
+    for in this client's sessions, and in the sessions ``others`` of other clients.
     """
     from palclient.client.loans import changes
     from palclient.client.loans.files import StoredSeat
@@ -158,7 +159,7 @@ def return_borrowed_flow(
 
 
 def return_loan_flow(record: LeaseRecord, policy: RetryPolicy, timeout_s: float) -> Flow[None]:
-    """End the loan of a lease, which keeps the seats as ordinary ones."""
+    """End the loan that the lease ``record`` uses; the lease keeps the seats and renews them."""
     from palclient.client.loans.changes import return_lease_flow
 
     call = _begin_call(record, WaitLimits(timeout_s=timeout_s))

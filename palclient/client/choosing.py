@@ -65,10 +65,14 @@ class Choice:
         uses_files: bool = True,
         has_loans: bool | None = None,
     ) -> None:
-        """Set which sources may be tried, from the arguments and from the files that the user has.
+        """Set which sources (license file, loan, servers, trial) this lease may try.
 
-        `AllowedSources` explains the arguments. Without ``uses_files``, neither the license file
-        nor the trial is tried.
+        Args:
+            offline: When a loan is tried: "auto" after the servers, "prefer" before, or "never".
+            may_wait: Whether the lease may wait in the queue of a full pool.
+            held: The source that the lease has now, if it is valid.
+            uses_files: False rules out the license file and the trial.
+            has_loans: Whether the user has any loans; None looks for their files.
         """
         sources = self.origin.sources
         if has_loans is None:
@@ -93,14 +97,15 @@ class Choice:
         raise NotImplementedError
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Take seats of the servers; return the error if they give none."""
+        """Get seats for the lease from the servers; return None, or the error if they give none."""
         raise NotImplementedError
 
     def try_without_request(self) -> Source | None:
-        """Try the sources in their order, and stop before the servers would have to be asked.
+        """Try the lease's sources in their order, until one gives seats or the servers are next.
 
-        Returns the source that gave seats, or SERVER or QUEUE if that is next; None if none is
-        left.
+        Returns the source that gave seats. If the servers are next, it returns ``Source.SERVER``,
+        or ``Source.QUEUE`` for waiting in their queue, and sends no request. It returns None if
+        every source has been tried.
         """
         while source := choose_source(self.allowed, self.tried, self.answer):
             self.tried.add(source)
@@ -178,7 +183,7 @@ class Choice:
         return call.session.family.tally.time_flow(flow)
 
     def explain_trial(self, source: Source) -> PalError | None:
-        """Return the servers' error, as the reason for using the trial; None for other sources."""
+        """If ``source`` is the trial, return the error with which the servers failed; else None."""
         return copy(self.error) if source is Source.TRIAL else None
 
 
@@ -251,7 +256,7 @@ class Checkout(Choice, Generic[NewLease]):
         return self._kind(self.origin.session, record)
 
     def _withdraw(self) -> None:
-        """Give back any seats that a master has granted to this checkout in a lost answer."""
+        """Queue the return of this checkout's id, in case a grant for it was lost on the way."""
         if self._may_be_taken:
             self.origin.session.returns.give_up(self.request.id)
         self.origin.session.returns.requested.discard(self.request.id)
@@ -353,7 +358,10 @@ class Checkout(Choice, Generic[NewLease]):
 
 
 def _settle_loans(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
-    """Finish unanswered requests about a feature's loans; return whether that has freed seats."""
+    """Finish earlier, unanswered requests to borrow, extend or return seats of a feature.
+
+    Returns whether that has freed seats at the servers.
+    """
     with suppress(ImportError, OSError):
         from palclient.client.loans.changes import settle_flow
 

@@ -128,9 +128,10 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> BorrowedSeat:
         """Borrow seats for ``for_s`` seconds, to be used on this computer without a server.
 
-        If this client holds as many seats of the feature, they become the borrowed ones, as with
-        `Lease.borrow`. The servers may grant a shorter time. Blocks as ``checkout`` does, and
-        raises the same; ConfigError if the seats cannot be written to a file.
+        If this client already has a lease with ``count`` seats of the feature, those seats become
+        the borrowed ones, as with `Lease.borrow`. The servers may grant a shorter time. Blocks as
+        ``checkout`` does, and raises the same errors. Raises ConfigError if the loan cannot be
+        written to a file.
         """
         session, flow = self._begin_borrow(
             for_s, feature=feature, version=version, count=count, timeout=timeout
@@ -140,8 +141,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed on this computer.
 
-        Sends no request, and needs no SERVERNAME. Those that have ended are returned once more, and
-        then forgotten.
+        Sends no request, and needs no SERVERNAME. A loan that has ended is listed one last time,
+        and its files are then deleted.
         """
         return self._borrowed_seats()
 
@@ -150,20 +151,21 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     ) -> tuple[BorrowedSeat, ...]:
         """Return the borrowed seats of a feature before they end.
 
-        A lease of this client or of ``palclient.checkout`` that uses them goes on, as with
-        `Lease.return_borrowed`. Blocks for at most ``timeout`` seconds. Raises ConfigError if there
-        is none or another lease uses it, TriadUnavailable if no master answers: then the seats stay
-        borrowed.
+        If a lease of this client or of ``palclient.checkout`` uses the seats, it keeps them as
+        ordinary seats, as with `Lease.return_borrowed`. Blocks for at most ``timeout`` seconds.
+
+        Raises ConfigError if no seat of the feature is borrowed, or if any other lease uses it.
+        Raises TriadUnavailable if no master answers; the seats then stay borrowed.
         """
         session, flow = self._begin_return(feature, timeout, list_default_sessions())
         return run(flow, session.transport, session.runs)
 
     def close(self, *, timeout: float = CHECKIN_S) -> None:
-        """Return all seats and stop.
+        """Return all seats, and close the client.
 
-        Blocks for ``timeout`` seconds at most; remaining returns continue on a thread, for 2 s in
-        total. Calls in progress on other threads raise ClientClosed within 50 ms, as does every
-        later call.
+        Blocks for ``timeout`` seconds at most. Returns that are still unconfirmed then go on in a
+        thread, until 2 s after the start of this call. Calls in progress on other threads raise
+        ClientClosed within 50 ms. Every later call raises it too.
         """
         timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s

@@ -145,7 +145,10 @@ class BaseClient(Generic[Injected]):
         return self._open_locally().counters
 
     def _open_locally(self) -> Session:
-        """Return the session. With a license or trial file, a missing SERVERNAME is no error."""
+        """Return the client's session, and open it if needed.
+
+        A missing SERVERNAME raises ConfigError, unless the client has a license file or a trial.
+        """
         return self._shared.open(needs_servers=not self._sources.has_files)
 
     def with_options(
@@ -189,7 +192,11 @@ class BaseClient(Generic[Injected]):
         return session, Checkout(origin, checked, kind).flow(listener)
 
     def _open_for_call(self) -> Session:
-        """Return the session for a call, and bind the listeners to the caller's event loop."""
+        """Return the client's session, for an operation such as ``usage()`` that needs servers.
+
+        For an ``AsyncClient``, this also makes the running event loop the one that calls
+        ``on_event``.
+        """
         session = self._shared.open()
         session.family.listeners.bind()
         return session

@@ -1,7 +1,8 @@
-"""The default clients, which ``palclient.checkout`` and the other top-level functions use.
+"""The clients that ``palclient.checkout`` and the other top-level functions create and reuse.
 
-Each set of arguments has a client, which follows its own INI file. These clients are small, since
-they share one family: all that have equal settings use one session, with its thread and connection.
+There is one client for each combination of arguments such as ``servers`` and ``ini``. All of them
+belong to one family, so clients with equal settings share a session, its renewal thread and its
+connection.
 """
 
 from __future__ import annotations
@@ -56,12 +57,14 @@ def get_default(
     trial_file: str | os.PathLike[str] | None = None,
     variables: tuple[str | None, ...] | None = None,
 ) -> Kind:
-    """Return the client of this class that the process shares for these arguments and variables.
+    """Return the process's shared client for these arguments, and create it if needed.
 
-    The INI file is read again when its time or size, or the working directory, has changed, and
-    after ``save_servername``. New checkouts then go to the servers that it names, and running
-    leases stay where they are. ``variables`` is the result of `read_variables`, if the caller has
-    it. Raises ConfigError.
+    ``kind`` is ``Client`` or ``AsyncClient``. ``variables`` is the result of `read_variables`, if
+    the caller has it already; other environment variables give another client.
+
+    The INI file is read again if its time or size has changed, if the working directory has
+    changed, or after ``save_servername``. New checkouts then go to the servers that it names, and
+    running leases stay where they are. Raises ConfigError.
     """
     app, ini_names = check_search(app, ini_names)
     # ``ini``, and the variables that name files, may be relative to it.

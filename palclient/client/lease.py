@@ -36,20 +36,21 @@ class Lease(BaseLease):
     def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
         """Read the license files and the configuration again, and take the best source of seats.
 
-        For a valid or a lost lease. Blocks as ``checkout`` does, by default for the ``timeout`` of
-        the checkout. Raises what ``checkout`` raises, and then the present license stays in force;
-        LeaseLost if the lease was returned.
+        The lease may be valid or lost. Blocks as ``checkout`` does; ``timeout`` defaults to that of
+        the lease's checkout. If no source gives seats, this raises what ``checkout`` raises, and
+        the lease keeps the source that it has. Raises LeaseLost if the lease was returned.
         """
         session, flow = self._begin_refresh(timeout, wait)
         run(flow, session.transport, session.runs)
 
     def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
-        """Make the seats borrowed ones for ``for_s`` seconds; if they are, extend the loan.
+        """Turn this lease's seats into a loan for ``for_s`` seconds, or extend its present loan.
 
-        The lease stays valid, and ``checkin`` leaves the seats borrowed. If others share them and
-        cannot stay on the loan, or the server is older than 0.3.0, further seats are borrowed
-        instead. Blocks for at most ``timeout`` seconds. Raises what ``Client.borrow`` raises, and
-        LeaseLost.
+        The lease stays valid, and ``checkin`` leaves the seats borrowed. In two cases the lease
+        keeps its ordinary seats, and additional seats are borrowed: if the server is older than
+        0.3.0, or if other checkouts share the seats and could not go on sharing them as a loan.
+
+        Blocks for at most ``timeout`` seconds. Raises what ``Client.borrow`` raises, and LeaseLost.
         """
         return run(self._borrow_flow(for_s, timeout), self._session.transport, self._session.runs)
 

@@ -75,7 +75,7 @@ class BaseLease:
 
     @property
     def valid(self) -> bool:
-        """Whether the seats are held now; never True after the time that a master confirmed."""
+        """Whether the seats are held now; False once the ttl has passed without a renewal."""
         if self._session.is_foreign:
             return False
         record, now = self._record, monotonic()
@@ -123,7 +123,7 @@ class BaseLease:
 
     @property
     def borrowed_until(self) -> datetime | None:
-        """When borrowed seats end; None for others."""
+        """When the loan of this lease's seats ends; None if the seats are not borrowed."""
         until = self._record.grant.borrowed_until
         return datetime.fromisoformat(until) if until else None
 
@@ -139,7 +139,8 @@ class BaseLease:
     def license_expires(self) -> date | None:
         """The last valid day of the license, as it was at the grant; None if it is permanent.
 
-        With ``publisher_keys``, this and `vendor_string` are from a line that the publisher signed.
+        If the client has ``publisher_keys``, this date and `vendor_string` are taken from a license
+        line that the publisher has signed.
         """
         day = self._record.grant.license_expires
         return date.fromisoformat(day) if day else None
@@ -192,11 +193,11 @@ class BaseLease:
         return "" if self.is_trial and answer is Answer.SILENT else "license-ended"
 
     def touch(self) -> None:
-        """Note that the user is active. From any thread; cheap enough for each key press.
+        """Note that the user is active. Call it from any thread, as often as on each key press.
 
-        If the options file has a TIMEOUT, a lease whose last touch is older gives its seats back,
-        with ``Lost``; the next touch claims them again, unless ``reacquire`` is ``"never"``. A
-        lease that is never touched is never idle.
+        If the options file sets a TIMEOUT, and the last touch is longer ago than that, the lease
+        gives its seats back and reports the event ``Lost``. The next touch claims them again,
+        unless ``reacquire`` is ``"never"``. A lease that has never been touched is never idle.
         """
         record = self._record
         is_first, record.touched_at = record.touched_at == inf, monotonic()
@@ -226,9 +227,10 @@ class BaseLease:
     def _begin_refresh(
         self, timeout: float | None, wait: float | None, typed: TypedServers | None = None
     ) -> tuple[Session, Flow[None]]:
-        """Return the flow of ``refresh``, and the session on whose transport it runs.
+        """Return the lease's session, and the flow that carries out ``refresh()``.
 
-        With ``typed``, only these servers are asked, which need not be saved yet.
+        ``typed`` are servers that the user has typed into the dialog. If it is given, only these
+        are asked, even if no INI file names them yet.
         """
         record = self._record
         if self._session.is_closed and not self._session.is_foreign:

@@ -36,10 +36,10 @@ class Listeners:
         return 0 if self._dispatcher is None else self._dispatcher.dropped
 
     def bind(self, listener: Listener | None = None) -> Listener | None:
-        """Tie a listener to the caller's event loop, if the client is asynchronous, and return it.
+        """Return ``listener``; for an ``AsyncClient``, tie it to the running event loop first.
 
-        Call this on the caller's thread or loop. Even without a listener, it makes that loop the
-        one on which the client's own ``on_event`` is called.
+        That loop also becomes the one on which the client's own ``on_event`` is called, even if
+        ``listener`` is None. So call this on the application's thread, not on the renewal thread.
         """
         if listener is None and self._dispatcher is None:
             return None
@@ -66,7 +66,8 @@ class Listeners:
     def deliver_shared(self, event: Event, concerns: Callable[[Any], bool]) -> None:
         """Queue an event that names no lease, such as a change of master.
 
-        It goes to the client's listener, and to each lease whose session ``concerns`` accepts.
+        The client's listener gets it. The listener of a lease gets it if ``concerns`` returns True
+        for that lease's session.
         """
         if self._dispatcher is not None:
             leases = tuple(self._of_leases.values())
@@ -74,7 +75,7 @@ class Listeners:
             self._dispatcher.deliver([self._of_client, *own], event)
 
     def stop(self) -> None:
-        """End the dispatcher after the events that are queued."""
+        """Stop calling the listeners, once the events that are queued have been delivered."""
         if self._dispatcher is not None:
             self._dispatcher.stop()
 

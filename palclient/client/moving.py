@@ -1,7 +1,8 @@
 """Move a running lease to another source: its license file, the servers, a loan or the trial.
 
-`Refresh` moves a lease at its holder's request, and `SourceFinder` when its source ends. Lost seats
-are claimed by ``core/renewal.py``, and ``following.py`` moves seats to other servers.
+`Refresh` does so when the application calls ``lease.refresh()``, and `SourceFinder` when the
+lease's source ends. Two related jobs are elsewhere: ``core/renewal.py`` claims lost seats back, and
+``following.py`` moves leases to newly configured servers.
 """
 
 from __future__ import annotations
@@ -42,12 +43,16 @@ LOAN_REFRESH_S = 2.0
 
 
 class SourceFinder(Origin):
-    """Finds another source for a running lease, when the lease table or a claim asks for one."""
+    """Finds another source for a running lease, when its source ends or its claim fails."""
 
     __slots__ = ()
 
     def move_without_request(self, record: LeaseRecord, *, has_loans: bool = True) -> None:
-        """Move an ended lease, or one on the trial, to a local license, loan or trial that fits."""
+        """Move a lease to a local license, loan or trial, if one fits. Asks no server.
+
+        This is for a lease whose source has ended, or that runs on the trial and may have a better
+        source by now. With ``has_loans=False``, loans are not tried.
+        """
         has_loans = has_loans and self.session.has_servers and has_borrowed_files()
         if has_loans or self.sources.has_files:
             # If the process is out of file descriptors, behave as if there were no such source.
@@ -55,10 +60,11 @@ class SourceFinder(Origin):
                 _ChoiceWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the settings before a claim; return whether to send it, and the clock's time.
+        """Read the settings and license files again before the lease ``record`` claims a seat.
 
-        A lease with a local license has no seat to keep, so it first moves to the session of the
-        servers that are set now, and claims there.
+        Returns whether the claim is still to be sent, and the present monotonic time. For example,
+        a lease on the trial sends none if a bought license was installed meanwhile. If its settings
+        name other servers by now, it moves to their session and claims there instead.
         """
         session, grant = self.session, record.grant
         if not grant.is_local:
@@ -92,7 +98,7 @@ class SourceFinder(Origin):
             session.renewal_thread.submit(_LoanEnd(record).flow())
 
     def _is_renewed(self, record: LeaseRecord) -> bool:
-        """Return whether ``license_file`` has a license that goes on when the lease's own ends."""
+        """Return whether the license file has a line that is valid after the lease's own ends."""
         from palclient.client.local.license import find_license
 
         sources, present = self.sources, get_local_license(record)
@@ -146,7 +152,10 @@ class _LeaseChoice(Choice):
         return True
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:
-        """Return whether the lease is to take a local license. Called under the table's lock."""
+        """Return whether the lease is to move to the local license ``found``.
+
+        ``left_s`` is the seconds until that license ends. The caller holds the lease table's lock.
+        """
         raise NotImplementedError
 
     def use_loan(self) -> bool:
@@ -198,7 +207,7 @@ class _ChoiceWithoutRequest(_LeaseChoice):
 
 
 class _ChoiceWithRequest(_LeaseChoice):
-    """Moves a running lease to the first source that serves, and may ask servers for that."""
+    """Moves a running lease to the first source that gives it seats, which may be the servers."""
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:  # noqa: ARG002
         return self.record.change is None
@@ -356,9 +365,10 @@ class _LoanEnd(_ChoiceWithRequest):
                 yield from self.take_any(WaitLimits(timeout_s=CLAIM_AHEAD_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Move the lease to seats of the servers, or raise their error.
+        """Move the lease to seats of the servers; if they give none, raise their error.
 
-        Returning the error would let the trial replace a loan that is still valid.
+        Other subclasses return that error, and the next source is then tried. Here the next source
+        would be the trial, which must not replace a loan that is still valid.
         """
         origin = self.origin
         yield from FollowingCall(origin.session, origin.settings, limits, self.record).run(

@@ -1,4 +1,4 @@
-"""What a lease remembers of its checkout (`Origin`), and its request for other seats (`Move`)."""
+"""`Origin` keeps the arguments of a lease's checkout; `Move` asks for new seats for a lease."""
 
 from __future__ import annotations
 
@@ -103,14 +103,16 @@ class Origin:
 class Move(CheckoutProgress):
     """A running lease's request for seats, which are to replace its present source.
 
-    The request keeps one checkout id until the lease takes the seats (`adopt`) or they are returned
-    (`close`). So a repetition finds a grant whose answer was lost, or its place in the queue.
-    ``may_be_taken`` says whether a master may hold seats or such a place under that id.
+    All repetitions of the request use one checkout id. So if a grant was lost on the way, or the
+    request has a place in the queue, the next repetition gets that same grant or place. The move
+    ends when the lease takes the seats (`adopt`), or when they are given back (`close`).
+    ``may_be_taken`` says whether a master may hold seats or a place in the queue under that id.
 
     Args:
+        record: The lease that is to move.
         target: The session whose servers are asked.
-        is_wanted: Returns whether the lease still needs these seats. It is called under the table's
-            lock, so that two threads with a grant each do not both move the lease.
+        is_wanted: Returns whether the lease still needs these seats. It is called under the lease
+            table's lock, so that two threads with a grant each do not both move the lease.
         keeps_id: Ask under the id that the lease has at these servers, instead of a new one.
     """
 
@@ -135,7 +137,7 @@ class Move(CheckoutProgress):
 
     @property
     def has_lease_id(self) -> bool:
-        """Whether the lease itself uses this move's checkout id, which is then not returned."""
+        """Whether the lease now uses this move's checkout id; if so, `close` must not return it."""
         record = self.record
         may_be_held = record.phase is not Phase.LOST or record.reacquire
         return may_be_held and record.origin.session.leases.has_id(record, self.request.id)

@@ -44,9 +44,9 @@ class Returns:
 
     @property
     def are_pending(self) -> bool:
-        """Whether a closing session still has seats to return, and its deadline has not passed.
+        """Whether a closing session still has seats to return, and time left to return them.
 
-        That includes what a master may have granted to checkouts that are just being stopped.
+        Checkouts that the closing has interrupted count too, since a master may have granted them.
         """
         is_left = self._has_servers and bool(self.requested or self._leases.returns)
         return is_left and monotonic() < self.until
@@ -56,7 +56,7 @@ class Returns:
         return give_back((lease_id,), self._context, now=monotonic(), timeout_s=CHECKIN_S)
 
     def finish(self, lease_id: str, checkout_id: str, *, is_confirmed: bool = False) -> None:
-        """Report the return of a lease; if no master confirmed it, have it repeated."""
+        """Report a lease's ``Returned`` event; unless ``is_confirmed``, queue its return again."""
         if not is_confirmed:
             self.give_up(checkout_id)
         self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))
@@ -68,9 +68,10 @@ class Returns:
             self._keep_trying()
 
     def send_all(self, until: float) -> Flow[None]:
-        """Return the seats of all leases and running checkouts, trying until the instant ``until``.
+        """Return the seats of all leases and running checkouts, trying until the time ``until``.
 
-        A master refuses a returned id, so a checkout that is still on its way takes no seat.
+        A running checkout's id is returned even if it has no grant yet. If its request reaches the
+        master afterwards, the master refuses it because of that return.
         """
         until, leases = min(until, self.until), self._leases
         ids = tuple({**dict.fromkeys(tuple(self.requested)), **dict.fromkeys(leases.ids())})

@@ -53,9 +53,10 @@ class SharedSession:
         self._waiting: list[Callable[[Session], None]] = []
 
     def open(self, *, needs_servers: bool = True) -> Session:
-        """Return the session for new calls. Raises ConfigError and ClientClosed.
+        """Return the session on which the client begins new operations; open it on first use.
 
-        A caller that needs no servers gets a session even if there is no configuration.
+        Raises ClientClosed, and ConfigError if the configuration is missing or invalid. With
+        ``needs_servers=False``, such a configuration gives a session without servers instead.
         """
         with self.slot.mutex.lock:
             if self.slot.is_closed:

@@ -1,6 +1,7 @@
-"""The date of this computer, by which loans, local licenses and trials end.
+"""The wall clock of this computer, by which loans, local licenses and trials end.
 
-Call it as an attribute of this module: the fixture ``local_license`` replaces it here.
+Write ``wall_clock.read_clock()``, and do not import the function by name. The pytest fixture
+``local_license`` replaces it in this module to simulate other dates.
 """
 
 from datetime import UTC, datetime

@@ -427,7 +427,7 @@ def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
 def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow[StoredSeat]:
     """Take the lease ``record`` off its loan, as the first step of returning that loan.
 
-    From then on the lease is valid for one ttl, like an ordinary lease. The result is the loan's
+    From then on the lease is valid for at most one ttl without a renewal. The result is the loan's
     files, locked. If the servers that lent the seat do not answer, PalError is raised and the lease
     stays on the loan. With ``only_id``, the loan must still have this id.
     """
@@ -457,9 +457,9 @@ def _take_from_lease(
 ) -> None:
     """Lock the loan ``stored`` for its return, and make ``record`` an ordinary lease again.
 
-    The lease is then valid for one ttl, instead of until the end of the loan. Raises ConfigError if
-    another program uses the loan, if the lease has ended, or if ``only_id`` is given and the loan
-    was extended since it had this id.
+    The lease is then valid for at most one ttl without a renewal. Raises ConfigError if another
+    program uses the loan, if the lease has ended, or if ``only_id`` is given and the loan was
+    extended since it had this id.
     """
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
