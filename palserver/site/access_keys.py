@@ -37,7 +37,7 @@ def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
 
     A line is suspicious if it looks like a heading, a comment or a list. It still counts as a key.
 
-    Both are empty if ``path`` is None. Blocks. Raises ConfigError.
+    The digests and warnings are empty if ``path`` is None. Blocks. Raises ConfigError.
     """
     if path is None:
         return frozenset(), []

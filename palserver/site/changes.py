@@ -1,4 +1,7 @@
-"""Compare new files with the files in force: what changes, and who would lose seats. No I/O."""
+"""Compare a server's new license, options and certificate files with those in force. No I/O.
+
+The result says what changes, and who would lose seats.
+"""
 
 from __future__ import annotations
 
@@ -149,7 +152,7 @@ class Served:
         ]
 
     def count(self, feature: str, wall_s: float) -> int:
-        """Return how many seats of a feature can be held now."""
+        """Return how many seats of a feature are licensed at the time ``wall_s``."""
         return sum(line.seats for line in self.valid(feature, wall_s)) - self.shared.get(feature, 0)
 
     def covers(self, held: Held, wall_s: float) -> bool:
@@ -201,9 +204,10 @@ def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
 
 
 def all_held(served: Served) -> list[Held]:
-    """Return an entry for each licensed feature and version, as if all of them were in use.
+    """Return a `Held` for each licensed feature and version, as if all of them were in use.
 
-    With these entries, `compare` also reports what no program happens to hold at the moment.
+    Given these in place of the real checkouts, `compare` reports the loss of any feature or
+    version, even if no program uses it at the moment.
     """
     pools = served.pools.items()
     return list(dict.fromkeys(Held(name, line.version) for name, pool in pools for line in pool))
@@ -341,10 +345,11 @@ def _problems_for_holders(
 
 
 def _needs_other_key(old: Served, new: Served, feature: str) -> bool:
-    """Whether the new lines are signed with a key that running programs may not accept.
+    """Whether a feature's ``new`` license lines have a signer that the ``old`` lines lacked.
 
-    If the feature had an unsigned line before, the answer is False: programs that check signatures
-    could not get a seat of it, so no present holder checks them.
+    Running programs may not accept that signer's key. But the result is False if one of the old
+    lines was unsigned. Programs that check signatures could get no seat then, so none of them holds
+    one.
     """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
@@ -370,9 +375,10 @@ def _problems_for_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
 def _problems_of_certificate(
     use: str, old: Certificate | None, new: Certificate, wall_s: float, *, may_rename: bool
 ) -> Iterator[str]:
-    """Yield the reason, if no connection would succeed with a certificate that replaces another.
+    """Yield the reason why no connection would succeed once ``new`` replaces ``old``, if any.
 
-    With ``may_rename``, the new certificate need not share a host name with the old one.
+    For example, the new certificate has expired. ``use`` is ``TLS`` or ``etcd``. With
+    ``may_rename``, it is no problem if the two certificates have no host name in common.
     """
     if old is None or old.digest == new.digest:
         return

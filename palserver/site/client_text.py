@@ -22,7 +22,10 @@ _is_plain = re.compile(r"[!-\[\]-~]*").fullmatch  # ASCII without blanks and bac
 
 
 def write_client_text(served: LicenseFile, today: date) -> str:
-    """Return the SERVER lines, the names of the vendors, and the lines that license something."""
+    """Return the license text that a server sends to clients that check signatures.
+
+    It has the SERVER lines, the vendors' names, and the package and feature lines of ``served``.
+    """
     records = {
         record.tokens[0].line: record
         for record in read_records(served.text, KEYWORDS, DiagnosticLog())
@@ -41,14 +44,15 @@ def _without_notes(record: Record, line: FeatureLine | PackageLine) -> list[Toke
 
 
 def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
-    """Return the PACKAGE lines that a feature line enables, in the order for clients.
+    """Return the PACKAGE lines that a feature line enables, in the order to send them to clients.
 
-    The order matters if several packages have the same name and version. Clients up to 0.3.0 read
-    only the first of them, and refuse any component that it lacks. Those clients are used to the
-    package that comes first in the files, since servers up to 0.3.0 served only that package.
+    The order matters if several packages have the same name and version. Clients up to release
+    0.3.0 read only the first of them, and refuse any component that it lacks. Servers up to 0.3.0
+    sent the package that comes first in the license files, so those clients may need its
+    components.
 
-    So packages with a valid license come first. Among them, the order is by how many components of
-    that accustomed package each still has, and then by the number of all its components.
+    Packages whose license has not ended come first. Among them, a package comes earlier if it has
+    more of those needed components, and then if it has more components in all.
     """
     enabled = [(line, package) for line, package, _ in enabled_packages(served)]
     valid = {package.line for line, package in enabled if not line.is_expired(today)}

@@ -1,8 +1,8 @@
-"""Look ahead to the days on which other lines of the license files take over. No I/O.
+"""Find the coming days on which a server will serve other lines of its license files. No I/O.
 
-With several files, the day decides which FEATURE lines count: a renewal replaces the old order when
-it starts. So a server must choose its lines again on such a day, and must not warn of an end that a
-renewal covers.
+With several files, the date decides which FEATURE lines count: a renewal replaces the old order
+when it starts. So a server must choose its lines again on such a day. It must also not warn that a
+license ends if a renewal follows.
 """
 
 from __future__ import annotations

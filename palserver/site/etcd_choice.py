@@ -26,10 +26,11 @@ SEATS_FILE = "triad.db"
 
 
 def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
-    """Return the settings, with ``with_etcd`` turned on if a triad names no other etcd.
+    """Return the settings, with ``with_etcd`` turned on if a triad names no external etcd.
 
-    Raises ConfigError if the settings for etcd do not fit the number of SERVER lines, each other,
-    or the etcd that the state folder has used before.
+    ``read`` is the license. Raises ConfigError if the settings for etcd contradict each other or
+    the number of SERVER lines. It does so too if they name no etcd, although the state folder was
+    last used with an external etcd.
     """
     if not read.is_triad:
         if settings.uses_etcd:

@@ -35,7 +35,7 @@ class Status:
         node: Its name for itself. With ``incarnation``, it tells one process from all others.
         triad: The servers of its license; one name for a single server.
         master: The name of the master that it knows, which may be its own; or empty.
-        gives_way_to: Its own former servers.
+        gives_way_to: Its own former servers, for which it would hold back.
         features: The features of which it has valid seats; None if it has not told them.
     """
 
@@ -58,15 +58,15 @@ class Status:
 
 
 class Others(NamedTuple):
-    """The former servers that have answered, sorted by what they mean for this server.
+    """The former servers that have answered, grouped by whether this server must hold back.
 
     Attributes:
         serving: They grant the same seats as this server would, or follow a master that does.
         starting: They have no master, but may have one in a moment.
         idle: They run with the same seats, but cannot grant them at the same time as this server.
             An example is the last running server of a triad.
-        returned: Their address has led to this very process, or to a member of its present triad.
-            They need not be asked again.
+        returned: The answer came from this server itself, or from a server of its present triad.
+            These addresses need not be asked again.
     """
 
     serving: Sequence[Status] = ()
@@ -81,9 +81,10 @@ class Others(NamedTuple):
 
 
 def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -> Others:
-    """Sort the answers of former servers by whether they keep this server from granting seats.
+    """Group the answers of former servers by whether they keep this server from granting seats.
 
-    ``own`` is this server's status. An answer from a server with other seats is dropped.
+    ``own`` is this server's status. An answer is dropped if it comes from an unrelated server, such
+    as another product's server that has taken over the address.
     """
     returned = [each for each in answers if _is_self_or_partner(own, each)]
     running = [e for e in answers if e not in returned and _has_same_seats(own, memory, e)]
@@ -122,10 +123,11 @@ def _count_common(own: Status, other: Status) -> int:
 
 
 def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
-    """Whether the server that has answered has the same seats as this server's state folder.
+    """Whether the ``other`` server would grant the same seats as this server, which is ``own``.
 
-    It needs a valid license for one of this server's features, and either the same cluster id or a
-    license that names this server. Otherwise another product's server may have taken the address.
+    It must have a valid license for one of this server's features. It must also have this server's
+    cluster id, or a license that names this server. These tests rule out an unrelated server that
+    has taken over a former server's address.
     """
     if other.features is not None and {*other.features}.isdisjoint(own.features or ()):
         return False

@@ -129,7 +129,7 @@ def _read(
 
 
 def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
-    """Whether the last ``--license`` by itself is one with which this machine could start."""
+    """Whether this machine could start with only the files of the last ``--license`` flag."""
     try:
         main = _read(settings.licenses[-1:], settings, wall_s)[0].main
         if main is None or objection(main, own_hostids(main)):

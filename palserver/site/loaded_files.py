@@ -103,7 +103,7 @@ class Files:
         remarks: What in the files has no effect, or may be a mistake.
         alerts: What needs the administrator for as long as these files are in force.
         paths: Files that no flag names, but that were read or looked for, such as ``VENDOR.opt``.
-        refusal: The error in new files of a license folder, if those were left out for it.
+        refusal: The error for which newly added files of a license folder were left out, if any.
     """
 
     settings: Settings
@@ -319,9 +319,10 @@ def with_defaults(settings: Settings, files: Files) -> Settings:
     A ``server.pem`` that was found beside the license becomes ``server_key``, so that a reread
     keeps using it.
 
-    If the server's name leads only to the loopback address, ``listen`` becomes ``0.0.0.0``. But
-    that is done only for a server with such a found key, or with its own member of etcd. Other
-    set-ups may be older, and may rely on being unreachable from the network.
+    If ``listen`` is not set and the server's name leads only to the loopback address, ``listen``
+    becomes ``0.0.0.0``. That is done only if ``server.pem`` was found in this way, or if the server
+    runs its own member of etcd. Any other server may have been set up with an older release, and
+    its site may rely on it being unreachable from the network.
     """
     with_etcd = files.settings.with_etcd
     is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
@@ -330,7 +331,10 @@ def with_defaults(settings: Settings, files: Files) -> Settings:
 
 
 def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:
-    """Return the ``server.pem`` beside a license that has the key of the SERVER line, if any."""
+    """Return the path of this server's private key, if it is beside one of the license files.
+
+    That is a ``server.pem`` whose public key is the KEY of the SERVER line ``server``.
+    """
     for path in dict.fromkeys(Path(each.path or "").with_name(KEY_FILE) for each in licenses):
         with suppress(ConfigError, OSError):
             if server.key and path.is_file() and read_key(str(path)).public.hex() == server.key:

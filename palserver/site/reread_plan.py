@@ -74,7 +74,11 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
 
 
 def _check_edit(now: Settings, wanted: Settings, restart: Files) -> None:
-    """Raise ConfigError for a changed setting after which the next start would serve nobody."""
+    """Raise ConfigError if the server would serve nobody after a restart with edited settings.
+
+    ``now`` are the settings in force, ``wanted`` the edited settings, and ``restart`` the files
+    that the next start would read.
+    """
     if wanted.node != now.node:
         # A running server keeps its SERVER line, but a start chooses one by this setting.
         own_line(restart.license, own_hostids(restart.license), wanted.node)

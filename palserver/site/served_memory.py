@@ -1,7 +1,8 @@
-"""``served.json``: what a state folder last served, so that a start can judge its new files.
+"""``served.json``: a summary of the files that a server last served, kept in its state folder.
 
-The file also keeps what was served before a change that is still warned of. Otherwise a second
-restart would find no change, and end the warning.
+At a start, the server compares its present files with that summary, and warns if the change takes
+seats away or locks clients out. While such a warning lasts, the summary from before the change is
+kept too. Otherwise a second restart would find no change, and end the warning.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, Overflow
 
 
 class Earlier(NamedTuple):
-    """What a server has served before a change at the time ``until_s``, and who held seats then."""
+    """A summary of the files that a server served until ``until_s``, and of who held seats then."""
 
     served: Served
     use: Use

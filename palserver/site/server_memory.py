@@ -57,7 +57,8 @@ class ServerMemory:
     Attributes:
         lines: First the line of this server, then the lines of its partners.
         former: The address of each former server, and when it was last known to have these seats.
-        only_as_triad: Former servers that count only while their license still names this server.
+        only_as_triad: The former servers for which this server holds back only if their license
+            still names it. For them, having the same cluster id is not enough.
         own_addresses: The addresses that this server has had, the present one last.
         cluster: The cluster id of the state folder when the lines last changed.
         term: The highest term that a former server has shown in that cluster.

@@ -72,7 +72,9 @@ def state_dir_alerts(settings: Settings) -> Iterator[Alert]:
 def _written_parts(settings: Settings) -> tuple[str, ...]:
     """Return the parts of the state folder's path that the administrator has typed.
 
-    If the folder is below that of the settings file, the parts of that common path are left out.
+    For example, with the settings file ``/etc/pal/palserver.ini`` and the state folder
+    ``/etc/pal/~/state``, they are ``~`` and ``state``. For a state folder that is not below the
+    settings file's folder, they are all parts of its path.
     """
     with suppress(ValueError):
         return settings.state_dir.relative_to((settings.config or Path()).parent).parts

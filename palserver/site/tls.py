@@ -152,7 +152,10 @@ def load_certificate(
 def use_chain(
     context: ssl.SSLContext, chain: Sequence[x509.Certificate], key: PrivateKeyTypes, name: str
 ) -> None:
-    """Give ``context`` a chain with its key. Blocks. Raises SSLError or ConfigError."""
+    """Load a certificate chain and its private key into a TLS ``context``. Blocks.
+
+    ``name`` is what an error message calls the certificate. Raises SSLError or ConfigError.
+    """
     # `ssl` loads only files, and only PEM. So the key is copied to a temporary file, encrypted with
     # a password that never leaves this process.
     password = secrets.token_hex(32).encode()

@@ -1,10 +1,10 @@
-"""Ask the servers that are absent from etcd for their status: they may have granted seats.
+"""Ask the triad's servers that have not appeared in etcd for their status over HTTP.
 
 When a site grows from one server to three, the old server may still run alone, or be unable to
-reach etcd. The new servers must not grant its seats a second time.
+reach etcd. The new servers must learn of that, or they would grant its seats a second time.
 
-A forged answer could only cause a warning, or delay the first election. So the sender's certificate
-is not checked, but the administrator is told which address has answered.
+The certificate of the answering server is not checked, since a forged answer could only cause a
+warning or delay the first election. Instead, the administrator is told which address has answered.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ class AbsentServers:
 
     Attributes:
         lines: The SERVER lines, which have the addresses to ask.
-        features: The licensed features, by which a server on a default port is recognized.
+        features: The licensed features. If a SERVER line has no port, they tell its server from
+            another product's server on the default ports.
         has_tls: Whether HTTPS is tried before HTTP.
         singles: The servers that ran as single servers when they were last asked.
-        with_table: The servers that have ever shown a term, and so have a seat table. They stay in
-            this set when they stop answering, since they may only be restarting.
+        with_table: The servers whose status has ever had a term, so that they may have granted
+            seats. They stay in this set when they stop answering, since they may be restarting.
         answers: For each server in ``with_table``, who has given that answer, in words.
         has_asked: Whether `ask` has been completed at least once.
     """

@@ -111,11 +111,13 @@ class TriadAdministration(Administration):
         return {"events": events, "missing": [*missing, *self._lost_events(since_us, first_us)]}
 
     def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
-        """Yield a warning for each former master whose events since ``since_us`` are lost.
+        """Yield a warning for each former master whose recorded events are missing from a report.
 
-        A master's events count as lost if no running server has its usage history, since its state
-        folder is then probably gone. ``first_us`` has the time of the oldest event of each server,
-        by name. A server that still has events from its time as master gets no warning.
+        The report begins at the time ``since_us``. A master's events count as missing if no running
+        server has that master's usage history file, since its state folder is then probably gone.
+
+        ``first_us`` has the time of each server's oldest event, by server name. A server that still
+        has events from its time as master gets no warning.
         """
         roster = self._node.store.roster
         lost = dict[str, float]()

@@ -52,7 +52,11 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: Abse
 def growth_alerts(
     roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers, wall_s: float
 ) -> Iterator[str]:
-    """Warn of absent servers, and of seats that a former single server may have granted."""
+    """Yield warnings about servers of the triad that are down or have never joined it.
+
+    It also warns if a single server grants, or has recently granted, the same seats as the triad.
+    ``names`` has the ``port@host`` of each server id.
+    """
     if cause := waiting_cause(roster, names, absent_servers):
         yield cause
     for server in roster.absent if roster.lineage.last_write.token else ():

@@ -32,7 +32,7 @@ REPEAT_S = 300.0
 class Clocks:
     """Publishes this server's clock in etcd, and reads the clocks of the other servers.
 
-    Servers of release 0.2 publish none.
+    Servers of release 0.2 do not publish their clocks.
 
     Attributes:
         own: This server's clock, which `TriadNode` keeps current; None until it has set it.
@@ -51,9 +51,10 @@ class Clocks:
         self._told_leases: set[int] = set()
 
     def note(self, asked_at: float) -> None:
-        """Update ``seen`` with the times that servers have written since the previous read of etcd.
+        """Update ``seen``, the clocks of the triad's servers, after a read of etcd.
 
-        ``asked_at`` is when the latest read began.
+        Only times that were written since the previous read are used, since an older time would
+        look like a slow clock. ``asked_at`` is when the latest read began.
         """
         now = clock.elapsed_s()
         entries = self._session.entries

@@ -60,7 +60,8 @@ log = logging.getLogger("palserver")
 def lease_s(license_file: LicenseFile) -> int:
     """Return the length of a server's etcd lease: how long a silent server counts as running.
 
-    A HEARTBEAT_INTERVAL of n seconds gives 3n + (n - 1) seconds, as FLEXnet documents.
+    A HEARTBEAT_INTERVAL of n seconds in the license gives 3n + (n - 1) seconds, as FLEXnet
+    documents. For example, 3 gives 11.
     """
     if license_file.servers[0].heartbeat_interval_s is None:
         return DEFAULT_LEASE_S
@@ -75,7 +76,7 @@ def safe_ttl_s(license_file: LicenseFile) -> float:
 
 
 def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
-    """Return the settings with a ttl: their own, or else a default that outlasts a failover."""
+    """Return the settings, with a default ttl that outlasts a failover if they set no ttl."""
     return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, safe_ttl_s(license_file)))
 
 
@@ -166,10 +167,10 @@ def _renewable(current: ssl.SSLContext) -> RenewableContext:
 
 
 def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
-    """Return the keys of the SERVER lines, if the certificates for etcd are derived from them.
+    """Return the public keys of the SERVER lines, from which etcd's certificates are derived.
 
-    The result is empty if a line has no key, or if the site uses certificate files. Raises
-    ConfigError if this server lacks its private key.
+    The result is empty if no certificates are derived: a line has no key, or the site uses
+    certificate files. Raises ConfigError if this server lacks its private key.
     """
     is_named = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
     keys = tuple(each.key or "" for each in files.license.servers)

@@ -215,13 +215,14 @@ class Election:
         )
 
     def _may_start_empty(self, waited_s: float) -> bool:
-        """Whether a new triad may elect its first master, with an empty seat table.
+        """Return whether a new triad may elect its first master, with an empty seat table.
 
-        A site that grows from one server to three has seats on the old server. If the two new
-        servers began without the old one, they would grant those seats a second time. So they wait
-        for any server that has shown one of them that it has served before. If the third server is
-        just absent, they ask it for its status first, and give it a few seconds to join.
-        ``waited_s`` is how long this server has waited so far.
+        A site that grows from one server to three has held seats on the old server. If the two new
+        servers began without it, they would grant those seats a second time.
+
+        So the result is False while a server whose status has shown earlier grants has not joined.
+        If nothing is known of an absent server, it is first asked for its status, and gets a few
+        seconds to join. ``waited_s`` is how long this server has waited so far.
         """
         roster = self.roster
         absent_servers = self.absent_servers

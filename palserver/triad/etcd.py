@@ -56,10 +56,10 @@ class Entry(NamedTuple):
     """A key of etcd with its value.
 
     Attributes:
-        key: Without the client's prefix.
+        key: The key's name, without the prefix that all keys of this triad share.
         created: The revision at which the key was created.
         changed: The revision of its last change.
-        lease: The id of the lease with which it ends; 0 for none.
+        lease: The id of the etcd lease that the key is attached to; 0 for none.
     """
 
     key: str
@@ -73,12 +73,12 @@ class Etcd:
     """A client for the keys below ``prefix`` in one etcd cluster.
 
     `get`, `put`, `created_at` and `equals` only build the parts of a transaction, and `transact`
-    sends them. ``user`` is a name and a password.
+    sends them. ``user`` is the name and the password with which to log in to etcd.
 
     Attributes:
-        prefix: None until it is known; no key can be used before.
+        prefix: The common beginning of all keys. While it is None, no key can be used.
         url: The member that answered last.
-        timeout_s: How long a call tries.
+        timeout_s: How long a request is retried before it fails.
     """
 
     def __init__(
@@ -254,7 +254,11 @@ class Etcd:
                     yield [self._entry(event["kv"]) for event in events]
 
     async def call(self, path: str, body: Json, *, timeout_s: float | None = None) -> Json:
-        """Send a request to one member after another, and return the first answer."""
+        """Send a request to etcd, and return the first answer. Raises EtcdError.
+
+        If a member fails or is slow, the request also goes to the next member, until ``timeout_s``
+        has passed.
+        """
         timeout_s = timeout_s or self.timeout_s
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -345,9 +349,10 @@ def raft_term_of(answer: Json) -> int:
 
 
 def _is_final(error: EtcdError) -> bool:
-    """Whether it is useless to try another member, since it would give the same error.
+    """Return whether every member of etcd would give this error, so that a retry is useless.
 
-    A member that cannot vote yet (a learner) refuses with a code that is otherwise final.
+    The error code usually decides. The exception is the refusal of a new member that cannot vote
+    yet (a learner): it has such a code, but another member would accept the request.
     """
     return error.is_out_of_space or (error.code in _FINAL and "for learner" not in str(error))
 

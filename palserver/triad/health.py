@@ -104,7 +104,7 @@ class Health:
         return f"etcd cannot be used: {failure}."
 
     def problems(self) -> Iterator[str]:
-        """Yield warnings about etcd: that it is unusable, is slow, or has a silent member."""
+        """Yield warnings that etcd is unusable, is slow, or has a member that does not answer."""
         if cause := self.cause:
             yield cause
         if clock.elapsed_s() < self._slow_until:
@@ -180,9 +180,10 @@ class Health:
                 cleaning.cancel()
 
     async def _probe(self) -> bool:
-        """Try a small write to find out whether etcd is out of space. Return True if it is not.
+        """Try a small write to etcd, and return True unless etcd is out of space.
 
-        etcd also reports that by an alarm, but only to a user with its root role.
+        etcd's own alarm for a full database is not used, since only a user with etcd's root role
+        may read it.
         """
         try:
             await self._etcd.transact([self._etcd.put("probe", b"1")])

@@ -63,16 +63,18 @@ class SharedHistory:
     async def complete(
         self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
     ) -> tuple[list[Row], dict[str, str]]:
-        """Collect the history of the other servers for a report.
+        """Collect the usage history of the other two servers for a report.
 
-        Returns their rows, from their answers or else from their copies in etcd. It also returns
-        the server's name for each history id that has a complete copy in etcd.
+        Returns two things. The first is the rows of those servers, from their answers or else from
+        their copies in etcd. The second maps the id of each history that is completely copied to
+        etcd to the name of its server.
 
         Args:
-            answers: The `answer` of each server, by its name; for this server, its `describe`.
-            since: The first day; empty for any.
-            until: The last day; empty for any.
-            oldest: No earlier day is read from the copy of a server that has not answered.
+            answers: The result of `answer` from each server that has answered, by its name. This
+                server's entry is the result of `describe`.
+            since: The first day of the report; empty for no limit.
+            until: The last day of the report; empty for no limit.
+            oldest: The earliest day that is read from a copy in etcd.
         """
         rows = [Row._make(row) for each in answers.values() for row in each.get("rows", ())]
         found = {each["id"]: name for name, each in answers.items()}

@@ -1,12 +1,13 @@
 """Copies of each server's usage history in etcd, so that a report outlives the loss of a machine.
 
-The key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history file.
-WEIGHT is the sum of all numbers of that day, which only grow, so each newer state of a day gets new
-keys. A write that comes late or twice therefore replaces nothing, and a reader takes the largest
+The key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history file, and
+PART tells apart the pieces of a large day. WEIGHT is the sum of all numbers in that day's rows.
+These numbers only grow, so each newer version of a day gets new keys, and a write that comes late
+or twice overwrites nothing newer. If a reader finds several versions of a row, it takes the largest
 value of each number.
 
 ``history/ID/server`` names the server, once all its days have been copied. The other history files,
-such as the one by host, have the same keys under their own names in place of ``history``.
+such as the usage by host, have the same keys under their own names in place of ``history``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Apply a reread license that has other server keys, in a triad that uses them for etcd.
+"""Apply a reread license that has other public keys on its SERVER lines.
 
-An etcd member refuses any machine whose key is not in its license. If a license drops the wrong key
-while one machine is dead, the two that are left refuse each other, and nobody serves. So a reread
-that drops the key of a running server needs ``--force``.
+This concerns a triad that derives its certificates for etcd from those keys. An etcd member then
+refuses any machine whose key is not in its license. Suppose that one machine is dead, and a new
+license drops the key of another by mistake. The two running machines then refuse each other, and
+nobody serves. So a reread that drops the key of a running server needs ``--force``.
 """
 
 from __future__ import annotations

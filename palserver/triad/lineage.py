@@ -98,8 +98,9 @@ class Lineage(NamedTuple):
     meta: TableMeta = TableMeta()
 
     def updated(self, rows: Mapping[str, bytes | None]) -> Lineage:
-        """Return which writes the table has once these rows from etcd are applied to it.
+        """Return a new `Lineage` with the last write and the `TableMeta` that are in ``rows``.
 
+        ``rows`` are changed keys and values from etcd. What they do not contain stays as it is.
         Raises ValueError or TypeError for rows that this release cannot read.
         """
         write_id, meta = self

@@ -103,11 +103,13 @@ def election_ms(lease_s: int) -> int:
 
 
 def new_leader_s(lease_s: int) -> float:
-    """Return how much longer a failover can take if etcd's leader is lost with the master.
+    """Return the extra seconds of a failover if etcd's leader fails together with the master.
 
-    etcd elects a leader within two election timeouts, extends all etcd leases by a third timeout,
-    and removes ended leases twice a second. The timeout is taken to be at least etcd's default of 1
-    s, which a site's own cluster may have. So the result is 3.5 s for a ``lease_s`` of 3.
+    etcd needs up to two of its election timeouts to elect a new leader, which then extends all etcd
+    leases by one more timeout. It takes another 0.5 s to remove an ended etcd lease.
+
+    The timeout follows from ``lease_s``, the length of an etcd lease. It counts as at least 1 s,
+    which is etcd's default. For example, a ``lease_s`` of 3 gives 3 * 1 + 0.5 = 3.5 s.
     """
     return 3 * max(1.0, election_ms(lease_s) / 1000) + 0.5
 

@@ -113,7 +113,11 @@ class TriadNode(Node):
         store.health.member_faults = lambda: [each.text for each in self.notices.get("member", ())]
 
     def configure(self, files: Files) -> None:
-        """Put these files in force, and tell the other servers their SERVER lines and digests."""
+        """Put these files in force, and describe them to the other two servers through etcd.
+
+        The description has the SERVER lines and digests of the files, so that the servers can warn
+        if their files differ.
+        """
         self.settings = configuration.with_ttl(files.settings, files.license)
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:
@@ -146,11 +150,11 @@ class TriadNode(Node):
             log.warning(name_keys(text % safe_s, self.settings))
 
     def call(self, call: ClientCall) -> Pending:
-        """Return the future reply to a client's request.
+        """Accept a client's request, and return the future of its reply.
 
-        If the request may be parked, its client is searching for a master. Such requests are
-        counted, to notice programs that keep searching because they refuse the present master as
-        outdated.
+        A client allows its request to be parked only while it searches for a master. Such requests
+        are counted, since a client that keeps searching while a master serves may be refusing that
+        master's term as too old.
         """
         if call.park_s:
             self.store.note_search(call)
@@ -237,11 +241,11 @@ class TriadNode(Node):
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until
 
     def follow_roster(self) -> None:
-        """Take the servers' roles and ports from the last read of etcd, and log who comes and goes.
+        """Update the servers' roles and ports after a read of etcd, and log who comes and goes.
 
-        The license alone does not give them. Roles follow the alphabetical order if the licenses
-        list the servers in different orders, and a SERVER line without a port means any free
-        default port.
+        The license alone is not enough for two reasons. If the servers' licenses have the SERVER
+        lines in different orders, the roles follow the alphabet. And a server whose SERVER line has
+        no port takes any free default port.
         """
         roster = self.store.roster
         if roster.own.servers == self.store.own.servers:

@@ -145,7 +145,10 @@ class OwnMember:
         return [each.url() for each in self._peers]
 
     def admit(self, files: Files) -> None:
-        """Restart the member so that it trusts the server keys of ``files``, and no others."""
+        """Make this machine's etcd member trust the server keys in ``files``, and no others.
+
+        The etcd process is then restarted, since it reads the trusted keys only at its start.
+        """
         own, named = configuration.find_members(self._settings, files)
         self._own = replace(self._own, key=own.key)
         members = follow_members(self.members, named)
@@ -421,7 +424,10 @@ async def _list_members(etcd: Etcd, url: str) -> list[Json]:
 
 
 def _is_founder(member: Json) -> bool:
-    """Whether an entry in etcd's list is one of the cluster's first members, and has never run."""
+    """Whether an entry in etcd's member list is an original member that has never started.
+
+    An original member is one that was listed when the cluster was created, and not added later.
+    """
     return bool(member.get("name") and not member.get("clientURLs"))
 
 

@@ -1,8 +1,9 @@
 """Find the folder in etcd that has a triad's keys, unless ``--etcd-prefix`` names it.
 
-A new triad calls its folder after the vendor. A later order can change that name, and a server
-that took the new one at its next start would never meet the other two. So each server remembers
-the folder in its state folder, and a server without that memory looks for its triad in etcd.
+A new triad names its folder after the first vendor in its license. A later license can have another
+first vendor. A server that then used the new name would never meet the other two, which are still
+in the old folder. So each server stores the name in its state folder, and a server without a stored
+name searches etcd for its triad.
 """
 
 from __future__ import annotations
@@ -168,11 +169,11 @@ class PrefixFinder:
         return Evidence(peers, has_own_table, has_table, lineage.last_write.term * has_table)
 
     async def _is_running(self, lease: int) -> bool:
-        """Whether the server with this etcd lease still runs: it has renewed it in the last 5 s.
+        """Return whether the server with this etcd lease has renewed it in the last 5 s.
 
-        The keys of a killed server stay until its etcd lease ends, which can take minutes. If
-        another vendor's triad has just run on the same ports, its servers would pass for this
-        triad's, and this triad would take over its seats.
+        That a server has a key in etcd does not prove that it runs, since the keys of a killed
+        server can stay for minutes. If another vendor's triad has just run on the same ports, this
+        triad would mistake those keys for its own servers, and take over that triad's seat table.
         """
         answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         left_s = int(answer.get("TTL", 0))

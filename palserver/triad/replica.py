@@ -173,13 +173,14 @@ class Replica:
                 raise
 
     def expect_repair(self, found: WriteId, token: str) -> None:
-        """Note that this server runs for master only to write its local copy back to etcd.
+        """Remember the ``token`` of an election that only serves to write lost seats back to etcd.
 
-        ``found`` is etcd's last write, and ``token`` is the token of the coming election. The
-        election is itself a write that the local copy lacks. If the writing back is interrupted and
-        tried again, the noted token shows that this write has changed no seat.
+        The election is itself a write to etcd, which the local copy lacks. If the writing back is
+        interrupted, the next attempt recognizes that write by its token, and knows that it changed
+        no seat. The local copy can then still replace etcd's table, and need not be merged with it.
 
-        Call this before the election is sent, since etcd may store it without an answer.
+        ``found`` is etcd's last write before the election. Call this before the election is sent,
+        since etcd may store the election even if no answer arrives.
         """
         if self._is_ahead_of(found):
             self._repairs.append(token)

@@ -28,9 +28,9 @@ class Presence:
         servers: The ids of the three SERVER lines of its license, in their order.
         alphabetical: The same ids, sorted by host.
         primary_is_master: Its license has the keyword PRIMARY_IS_MASTER.
-        digests: Digests of its files, as release 0.3.0 would serve them. All releases compare
-            these.
-        served_digests: Digests of what it really serves, with rival orders. Empty up to 0.3.0.
+        digests: Digests of its settings and files, by which the servers notice differences. They
+            cover the license lines that release 0.3.0 would serve, so all releases agree on them.
+        served_digests: The same for the lines that it really serves. Empty up to release 0.3.0.
         history: The id of its usage history.
         is_ready: It has loaded the current seat table.
         has_vote: The etcd member on its machine votes, or it has none. Up to 0.5.0 always true.
@@ -207,17 +207,19 @@ class Roster:
     def is_primary_due(self) -> bool:
         """Whether the primary is back, and must become master because of PRIMARY_IS_MASTER.
 
-        The handover waits until the primary's etcd member votes. The status would otherwise show
-        one master and two standbys, although the triad could lose neither standby.
+        It is False until the etcd member on the primary's machine counts for etcd's quorum. After
+        an earlier handover, the status would show one master and two standbys. An administrator
+        would then think it safe to stop a standby, and etcd would lose its quorum.
         """
         is_wanted = self.own.primary_is_master and self.is_primary_ready
         return is_wanted and self.others[self.order[0]].has_vote
 
     @property
     def depends_on_master(self) -> bool:
-        """Whether a third server runs, but only the master makes a quorum with this server.
+        """Whether this server would lose its quorum with the master, although all three run.
 
-        That happens while the SERVER lines of a new license have reached only some of the servers.
+        That happens while a license with a new SERVER line has reached only some servers, so that
+        this server and the other standby do not name each other in their licenses.
         """
         if any(each.server != self.master for each in self.peers):
             return False

@@ -197,15 +197,16 @@ def changes_to_merge(
     This is for a copy and an etcd that each have writes which the other lacks.
 
     The holders of both tables may be at work, so all are kept. If both tables gave away the same
-    seat, the copy's holder gets another one, if need be beyond the size of the pool. Then nothing
-    is granted until enough seats are back.
+    seat number, the copy's holder gets another number, if need be beyond the size of the pool. Then
+    nothing is granted until enough seats are back.
 
-    A checkout that either table knows as returned is dropped. Without that, a standby that was a
-    write behind, and wrote its copy back to etcd first, would undo the last master's returns.
+    A checkout that either table knows as returned is dropped. Otherwise a copy that lacks the last
+    master's final write would bring back the seats which that write has returned.
 
-    ``is_foreign`` says that the copy is of another cluster, such as a former single server. Its
-    returns then free nothing in etcd. And its borrowed seats are kept even if etcd knows them as
-    returned: a client keeps a loan whose return was confirmed by a cluster that had not lent it.
+    ``is_foreign`` says that the copy is from another cluster, such as a former single server. A
+    return in the copy then frees no seat in etcd. And a borrowed seat in the copy is kept even if
+    etcd knows it as returned, because a client keeps its loan until the cluster that lent the seat
+    has confirmed the return.
     """
     returned: Rows = {} if is_foreign else dict.fromkeys(_returned(stored, copy))
     known = StoredTable()
@@ -240,7 +241,7 @@ def changes_to_merge(
 def _lengthened(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
-    """Yield the rows of etcd for which the local copy has a longer ttl, changed to that ttl.
+    """Yield each checkout's row of etcd with the local copy's ttl, if that ttl is longer.
 
     The client may have been told the longer ttl. A master that waited only for the shorter ttl
     would free a seat that is still in use.

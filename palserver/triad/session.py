@@ -242,7 +242,10 @@ class EtcdSession:
 
     @property
     def _late_renewal(self) -> int:
-        """The revision at which a master last reported a late renewal of its etcd lease, or 0."""
+        """The revision at which a master last renewed its etcd lease in its last second, or 0.
+
+        A master writes the key `LATE_RENEWAL` then, to tell the standbys that it is still alive.
+        """
         return self.entries[LATE_RENEWAL].changed if LATE_RENEWAL in self.entries else 0
 
     def is_vacant(self, token: str) -> bool:

@@ -1,9 +1,10 @@
 """Notice that all three machines were reset to snapshots, and warn of it. No I/O.
 
-After such a reset, etcd and all copies of the seats agree, so no server notices. Only running
-programs know of the later terms. They refuse the master as outdated, and go on searching. A program
-that saw the last master fail names that master's term in the header ``After-Term``. Any other
-program shows only by asking for the same renewal again and again.
+After such a reset, etcd and all local copies of the seat table agree, so no server notices. Only
+running programs remember a higher term. They refuse the master as outdated, and go on searching.
+
+Their requests reveal that in two ways. A program that saw the last master fail names that master's
+term in the header ``After-Term``. Any other program sends the same renewal again and again.
 """
 
 from __future__ import annotations

@@ -343,10 +343,10 @@ class EtcdStore:
         await asyncio.sleep(ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
-        """Poll etcd at once if a change of the replica may let this server take the next step.
+        """Poll etcd at once after the replica has changed, if this server may be waiting for that.
 
-        That is so if no other server is master, or if this server has not yet reported that it has
-        loaded the seat table.
+        If no other server is master, a current replica may let this server be elected. And a server
+        that has just loaded the seat table must tell the others that it is ready.
         """
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
             self.wake()

@@ -1,7 +1,8 @@
-"""Which versions of etcd can run together, and which one comes next.
+"""Which versions of etcd can run together, and to which version a site should upgrade next.
 
-etcd is upgraded by one minor version at a time (https://etcd.io/docs/v3.6/upgrades/upgrading-etcd/).
-It does not check that itself: beside a member of 3.6, those of 3.4 crash at each start.
+etcd is upgraded by one minor version at a time
+(https://etcd.io/docs/v3.6/upgrades/upgrading-etcd/). etcd does not check that itself: beside a
+member of version 3.6, members of 3.4 crash at each start.
 """
 
 from __future__ import annotations
@@ -95,8 +96,8 @@ def check_fit(own: str, others: Mapping[str, Running]) -> None:
 def explain_ed25519(description: str) -> str:
     """Return a warning if an etcd program cannot read Ed25519 certificates, or else "".
 
-    ``description`` is the output of ``etcd --version``. Distributions have built early releases
-    with a newer Go than the etcd project did, and those builds work.
+    ``description`` is the output of ``etcd --version``. An old etcd gets no warning if it was built
+    with Go 1.13 or later, as by some Linux distributions, since Go provides the support.
     """
     version = version_in(description.partition("\n")[0])
     go = _find_go_minor(description)
