@@ -49,16 +49,17 @@ def describe_redirect(former: Route, settings: Settings, why: PalError | str | N
     still name the servers of ``former``.
     """
     route = settings.route
+    kept = f"The former settings stay in force: {settings.error}\n" if settings.error else ""
     if route is None or route.address == former.address:
-        return f"The former settings stay in force: {settings.error}\n" if settings.error else ""
+        return kept
     if not former.may_lead_to(route):
-        why = "without TLS, which a running program does not follow by itself: restart it"
+        why = "without TLS, which a running program follows only by refresh() or a restart"
     elif why is None and route.answer is not None:
         why = route.answer.error or "but this seat is from the former servers"
     config, why = route.config, why or "where no master has answered either"
     is_same_name = config.servername == former.config.servername
     change = "has new settings for" if is_same_name else "now names"
-    what = f"{config.path or 'The configuration'} {change} {config.servername}"
+    what = f"{kept}{config.path or 'The configuration'} {change} {config.servername}"
     return f"{what}, {why}.\n" if isinstance(why, str) else f"{what}, which failed: {why}\n"
 
 

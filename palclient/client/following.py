@@ -298,11 +298,9 @@ class FollowingCall:
         answer = route.answer if route is not None and former.may_lead_to(route) else None
         is_new = route is not None and route.address != former.address and self.may_go is None
         if route is not None and is_new and answer and answer.error and answer.at >= asked_at:
-            why = f"in place of {former.config.servername}: {error.message.splitlines()[0]}"
-            error, advice = (
-                copy(answer.error),
-                describe_redirect(former, settings, why.rstrip(".:")),
-            )
+            gave = error.message.splitlines()[0].rstrip(".:")
+            why = f"whose error is above. The former {former.config.servername} gave: {gave}"
+            error, advice = copy(answer.error), describe_redirect(former, settings, why)
         else:
             is_late = is_new and answer is not None and answer.error is None
             late = "which serves, but this call had no time left to go there" if is_late else None

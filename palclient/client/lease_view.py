@@ -27,7 +27,7 @@ from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, explain_end
 from palclient.core.source_choice import Answer, read_answer
-from palclient.errors import CheckoutDenied, ConfigError, LeaseForked, LeaseLost
+from palclient.errors import CheckoutDenied, ConfigError, LeaseForked, LeaseLost, TriadUnavailable
 from palclient.models import BorrowedSeat, Endpoint, Grant, LeaseState
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
@@ -178,6 +178,8 @@ class BaseLease:
             if origin is not None and origin.session.has_servers:
                 route, why = origin.session.route, origin.redirect_error
                 error.advice = describe_redirect(route, origin.settings, why).strip()
+                if not error.advice and isinstance(self._record.error, TriadUnavailable):
+                    error.advice = str(self._record.error)
         raise error
 
     def _find_cause(self) -> str:

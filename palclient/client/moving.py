@@ -313,7 +313,7 @@ class Refresh(_ChoiceWithRequest):
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
         """Move the lease to seats of the servers that are set now; else return the error."""
         try:
-            began = monotonic()
+            began, former = monotonic(), self.origin.session.route
             target = yield from self._choose_session(limits.timeout_s)
             if target is not self.origin.session and limits.timeout_s:
                 left_s = max(LEAST_POLL_S, began + limits.timeout_s - monotonic())
@@ -324,6 +324,7 @@ class Refresh(_ChoiceWithRequest):
         except PalError as error:
             return error
         self.origin.settings = self._settings
+        self._settings.note_served(former, self.origin.session.route)
         return None
 
     def _choose_session(self, timeout_s: float) -> Flow[Session]:

@@ -229,7 +229,9 @@ class Settings:
         if self._gone_at is None:
             self._gone_at = min(now, max(self._found_at, now - _measure_age_s(path)))
         if now < self._gone_at + GONE_S:
-            raise ConfigError(f"{path} is gone, or names no server; it may be being replaced.")
+            raise ConfigError(
+                f"{path} is gone, or names no server. Other files count after {GONE_S:g} s."
+            )
 
 
 def _name_version(config: Config) -> object:

@@ -98,7 +98,7 @@ def share_lease(
         kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
         call = _Call(named, variables, kind, address, make_absolute(config.path))
     checkout = partial(client.checkout, feature, **arguments)
-    return SharedLease(call.find_seat().acquire(user, checkout, limits, call), user)
+    return SharedLease(call.find_seat().acquire(user, checkout, limits, call, client), user)
 
 
 class _Call(NamedTuple):
@@ -227,7 +227,12 @@ class SharedSeat:
         return None if shared.lease._record.phase is Phase.RETURNED else shared  # noqa: SLF001
 
     def acquire(
-        self, user: int, checkout: Callable[..., Lease], limits: WaitLimits, call: _Call
+        self,
+        user: int,
+        checkout: Callable[..., Lease],
+        limits: WaitLimits,
+        call: _Call,
+        client: Client,
     ) -> LeaseUsers:
         """Add the caller numbered ``user`` to the shared lease; call ``checkout`` if none is valid.
 
@@ -242,6 +247,8 @@ class SharedSeat:
                     break
             if (lost := self._find_redirected(call)) is not None:
                 # Beside a new lease, the lost one would later take a second seat of the same pool.
+                # Its first user may have named another INI file, which was not redirected.
+                lost._record.origin.settings = client._shared.settings  # noqa: SLF001
                 with suppress(LeaseLost):  # its last user has returned it meanwhile
                     lost.refresh(**self._reduce(limits, monotonic() - began))
             waited_s = monotonic() - began

@@ -167,9 +167,8 @@ def _claim(
     error = explain_no_seat(request, ended, master_answered=False)
     refuse = partial(leases.refuse_claim, record, now=ended.now, error=error)
     if reply is None:
-        refuse(
-            "the master lost it, and no master answered when it was claimed again", is_final=False
-        )
+        cause = "the master lost it, and " if record.phase is Phase.CLAIMING else ""
+        refuse(f"{cause}no master answered when it was claimed again", is_final=False)
         if ended.may_have_acted and not record.reacquire:
             # Nobody will claim it again, and the seat must not stay taken.
             leases.give_up(request.id, now=ended.now)

@@ -243,7 +243,9 @@ class MasterSearch:
             busy = {attempt.call.node for attempt in self.open.values()}
             wake_at = min(self.schedule.next_at(now, busy), self.deadline)
             if self.context.on_silence is not None:
-                wake_at = min(wake_at, max(self._silent_at, now + SILENCE_POLL_S))
+                # A short timeout must leave time to ask the servers of changed settings.
+                poll_s = min(SILENCE_POLL_S, (self.deadline - self.began) / STAGGERS**2)
+                wake_at = min(wake_at, max(self._silent_at, now + poll_s))
         else:
             wake_at = self._over_at
         return None if wake_at == inf else wake_at

@@ -179,7 +179,7 @@ def test_a_lease_never_leaves_tls_by_itself(day):
     with pytest.raises(TriadUnavailable, match="without TLS"):
         day.checkout()
     lease.refresh()
-    assert (lease.valid, new.in_use()) == (True, 1)
+    assert (lease.valid, new.in_use(), day.client.usage()[0].in_use) == (True, 1, 1)
 
 
 def test_the_argument_servers_is_never_left(day):
@@ -741,7 +741,7 @@ def test_a_denial_of_the_former_servers_does_not_hide_that_the_new_ones_are_sile
     day.old.take("theirs", count=2, for_s=3600)
     day.admin.move(ONE).is_off = True
     assert day.checkout(client, timeout=2).is_trial
-    with pytest.raises(TriadUnavailable, match=f"in place of {SERVERNAME}: F: .*-4"):
+    with pytest.raises(TriadUnavailable, match=f"former {SERVERNAME} gave: F: .*-4"):
         day.checkout(timeout=2)
 
 
@@ -1000,3 +1000,31 @@ def test_new_servers_that_fall_silent_are_not_asked_once_for_each_feature(day, m
     day.old.is_off = True
     day.office.wait(TTL_S * 0.8)
     assert sum(day.admin.count_seats(day.admin.site).values()) == 1
+
+
+def test_seat_revives_the_lost_seat_by_the_file_of_its_caller(day):
+    def use(ini):
+        lease = day.office.keep(palclient.seat("F", **day.admin.arguments | {"ini": ini}))
+        day.office.keep(lease._shared.lease)
+        return lease
+
+    (other_ini := day.folder / "other.ini").write_text(day.admin.ini.read_text())
+    first = use(other_ini)
+    assert use(day.admin.ini).id == first.id
+    new, day.old.is_off = day.admin.move(TWO), True
+    day.office.wait(2 * TTL_S)
+    assert (use(day.admin.ini).id, first.valid, new.in_use()) == (first.id, True, 1)
+
+
+def test_a_call_with_a_short_timeout_follows(day):
+    day.checkout().checkin()
+    new, day.old.is_off = day.admin.move(ONE), True
+    assert (day.checkout(timeout=0.1).valid, new.in_use()) == (True, 1)
+
+
+def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(day):
+    day.admin.secure()
+    lease, day.old.has_tls = day.checkout(), False
+    day.office.wait(2 * TTL_S)
+    with pytest.raises(LeaseLost, match=f"(?s)held: no master answered.*{SERVERNAME}: no TLS"):
+        lease.ensure_held()
