@@ -1,13 +1,13 @@
 """Copies of each server's usage history in etcd, so that a report outlives the loss of a machine.
 
-The key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history file, and
-PART tells apart the pieces of a large day. WEIGHT is the sum of all numbers in that day's rows.
-These numbers only grow, so each newer version of a day gets new keys, and a write that comes late
-or twice overwrites nothing newer. If a reader finds several versions of a row, it takes the largest
-value of each number.
+The etcd key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history
+file, and PART tells apart the pieces of a large day. WEIGHT is the sum of all numbers in that day's
+rows. These numbers only grow, so each newer version of a day gets new etcd keys, and a write that
+comes late or twice overwrites nothing newer. If a reader finds several versions of a row, it takes
+the largest value of each number.
 
 ``history/ID/server`` names the server, once all its days have been copied. The other history files,
-such as the usage by host, have the same keys under their own names in place of ``history``.
+such as the usage by host, have the same etcd keys under their own names in place of ``history``.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ SERVER = "server"
 PART_ROWS = 1_000
 PAUSE_S = 1.0
 RATE_BYTES_S = 20_000
-"""The most bytes per second that copying writes on average.
+"""The most bytes of usage history per second that a server writes to etcd, on average.
 
-So a large day is copied less often. etcd keeps each old version until it is compacted.
+After a large write the server pauses for longer. Otherwise etcd could fill up, since it keeps each
+old version of a value until it is compacted.
 """
 
 RETRY_S = 5.0
@@ -47,7 +48,8 @@ WHERE day >= ? GROUP BY day
 class HistoryCopies:
     """Copies one file of a server's usage history to etcd.
 
-    ``name`` says whose history it is; `list_copies` returns it with the copy's id.
+    ``name`` is stored in etcd beside the copy, and says whose history it is. It is normally the
+    server's ``port@host``.
     """
 
     def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
@@ -108,9 +110,10 @@ class HistoryCopies:
         self._since = day if self._since is None else min(self._since, day)
 
     async def _copy(self, since: str) -> int:
-        """Write the changed days from ``since`` on to etcd, and return how many bytes were written.
+        """Copy the changed days of the usage history to etcd, and return the bytes written.
 
-        It also deletes earlier versions of these days, and days that are too old to keep.
+        Only days from the date ``since`` on are looked at; if it is empty, all days are. Earlier
+        versions of these days are deleted from etcd, and so are days that are too old to keep.
         """
         if self._path.name != NAME and not self._path.exists():
             return 0
@@ -173,9 +176,10 @@ class HistoryCopies:
 
 
 async def list_copies(etcd: Etcd, file: Path) -> dict[str, str]:
-    """Return the copies that etcd has of this kind of history ``file``. Raises EtcdError.
+    """List the servers' usage histories that have a copy in etcd. Raises EtcdError.
 
     The result maps the id of each history to its server's name, or to "" if the copy is incomplete.
+    ``file`` is not opened: its name only selects the kind of history, such as by user or by host.
     """
     keys = await _keys(etcd, _folder_of(file))
     names = {key.split("/")[1]: "" for key in keys}
@@ -189,8 +193,13 @@ async def list_copies(etcd: Etcd, file: Path) -> dict[str, str]:
 async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str) -> list[Row]:
     """Return the rows of a server's usage history from its copy in etcd. Raises EtcdError.
 
-    ``history`` is the id of that history, and the name of ``file`` says which kind it is. ``since``
-    and ``until`` are the first and last day; empty for any.
+    Args:
+        etcd: The client for etcd.
+        file: The path of a history file, which is not opened. Its name selects the kind of history
+            to read, such as the usage by user or the usage by host.
+        history: The id of the server's history, as `list_copies` returns it.
+        since: The first day to read, such as ``2026-03-01``; empty for no limit.
+        until: The last day to read; empty for no limit.
     """
     days = defaultdict(list)
     async for _, page in etcd.pages(f"{_folder_of(file)}{history}/", sizes=[50]):
@@ -202,10 +211,10 @@ async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str
 
 
 def _combine(days: Iterable[list[bytes]]) -> list[Row]:
-    """Turn the stored days of a history into the rows of a report.
+    """Decode a usage history that was read from etcd into the rows for ``palserver report``.
 
-    The result has the totals for each feature and day, and a row for each feature and user that
-    sums up all days.
+    ``days`` has the compressed values of each day. The result has a row of totals for each feature
+    and day. It also has a row for each feature and user, summed over all days.
     """
     totals = []
     users = dict[tuple[str, str], Row]()

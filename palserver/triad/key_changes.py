@@ -1,9 +1,10 @@
 """Apply a reread license that has other public keys on its SERVER lines.
 
-This concerns a triad that derives its certificates for etcd from those keys. An etcd member then
-refuses any machine whose key is not in its license. Suppose that one machine is dead, and a new
-license drops the key of another by mistake. The two running machines then refuse each other, and
-nobody serves. So a reread that drops the key of a running server needs ``--force``.
+This concerns a triad that derives its TLS certificates for etcd from those public keys. An etcd
+member then refuses any machine whose public key is not in its license. Suppose that one machine is
+dead, and a new license drops the public key of another by mistake. The two running machines then
+refuse each other, and nobody serves. So a reread that drops the public key of a running server
+needs ``--force``.
 """
 
 from __future__ import annotations
@@ -25,23 +26,24 @@ from palserver.triad.own_member import POLL_S, OwnMember
 from palserver.triad.relay import ANSWER_S
 
 QUIET_S = 1.0
-"""How long no command must have passed through etcd before the member is restarted."""
+"""How long after an administrator's last command the etcd member may be restarted."""
 
 LEAVE_LIMIT_S = 15.0
-"""How long a reread waits to see whether a silent server is dead, and leaves etcd.
+"""How long a reread waits to learn whether a server that does not answer is dead.
 
-It is less than `ANSWER_S`, so the server that has passed the reread on still gets its answer.
+It is less than `ANSWER_S`, which is how long another server waits for the result when it has passed
+the reread on to this one.
 """
 
 RESTART_LIMIT_S = 20.0
-"""How long a reread waits for the triad to serve again after the members' restart."""
+"""How long a reread that has restarted the etcd members waits for the triad to serve again."""
 
 
 async def compare_keys(node: TriadNode, files: Files) -> Comparison:
-    """List each server key that the new ``files`` add to the license or drop from it.
+    """List the servers' public keys that a reread of ``files`` would add to the license or drop.
 
-    If they drop the key of a server that still runs, the result also has a reason to refuse the
-    reread without ``--force``.
+    When the public key of a running server is dropped, that server is locked out of etcd. The
+    result then also has a reason to refuse the reread unless ``--force`` is given.
     """
     known = node.files
     if not (known.etcd_keys and files.etcd_keys):
@@ -64,9 +66,14 @@ async def compare_keys(node: TriadNode, files: Files) -> Comparison:
 
 
 async def _runs(node: TriadNode, member: Member, line: int) -> bool:
-    """Return whether the server of the SERVER line number ``line`` runs with that line's key.
+    """Return whether a server that the license names is still running.
 
-    ``member`` is the etcd member of that server.
+    A reread asks this before it drops that server's public key from the license. The test is a TLS
+    handshake with the server's etcd ``member``. A machine that answers with another public key is a
+    replacement, and gives False. When the handshake gets no answer, this waits up to 15 s to see
+    whether the server's etcd lease ends.
+
+    ``line`` is the position of the server's SERVER line in the license, counted from 0.
     """
     store, tls = node.store, node.files.etcd_tls
     server = store.own.servers[line]
@@ -103,9 +110,10 @@ async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], 
 
 
 async def wait_for_restart(node: TriadNode, member: OwnMember) -> None:
-    """If a reread has changed the server keys, wait until etcd is back and there is a master.
+    """After a reread that restarts the etcd members, wait until the triad has a master again.
 
-    The administrator's next command would otherwise fail, since it needs etcd.
+    The members restart when the public keys on the SERVER lines have changed. Without this wait,
+    the administrator's next command would find etcd down, and fail.
     """
     keys = {*node.files.etcd_keys}
     if not keys or member.trusted == keys:

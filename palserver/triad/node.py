@@ -39,7 +39,7 @@ from palserver.triad.store import EtcdStore
 LAST_COPY_S = 1.0
 """How long a stopping server may take to copy its usage history to etcd.
 
-A master that stops hands over only afterwards.
+The time is short, because a stopping master hands over to the next master only after the copying.
 """
 
 TELL_S = 1.0
@@ -48,10 +48,10 @@ log = logging.getLogger("palserver")
 
 
 def open_store(settings: Settings, files: Files) -> EtcdStore:
-    """Return the store, backed by etcd, for a server whose license has three SERVER lines.
+    """Return the object that keeps the seat table in etcd for a server of a triad.
 
-    If the state folder is that of a former single server, its seats are taken along. Nothing is
-    sent to etcd yet. Raises ConfigError.
+    If the state folder is from a former single server, that server's held seats are moved into the
+    triad's local copy. Nothing is sent to etcd yet. Raises ConfigError.
     """
     etcd = configuration.new_client(settings, files)
     grow(settings.state_dir)
@@ -113,10 +113,10 @@ class TriadNode(Node):
         store.health.member_faults = lambda: [each.text for each in self.notices.get("member", ())]
 
     def configure(self, files: Files) -> None:
-        """Put these files in force, and describe them to the other two servers through etcd.
+        """Begin to use these settings, license and options, and tell the other servers about them.
 
-        The description has the SERVER lines and digests of the files, so that the servers can warn
-        if their files differ.
+        The server publishes its SERVER lines and hashes of its files through etcd, so that the
+        servers can warn if their files differ.
         """
         self.settings = configuration.with_ttl(files.settings, files.license)
         super().configure(files)
@@ -152,9 +152,9 @@ class TriadNode(Node):
     def call(self, call: ClientCall) -> Pending:
         """Accept a client's request, and return the future of its reply.
 
-        A client allows its request to be parked only while it searches for a master. Such requests
-        are counted, since a client that keeps searching while a master serves may be refusing that
-        master's term as too old.
+        A request that asks to be parked comes from a client that is searching for the master. Such
+        a request is also passed to `SnapshotResetDetector`, which warns the administrator when
+        clients keep searching although a master is serving.
         """
         if call.park_s:
             self.store.note_search(call)
@@ -233,9 +233,9 @@ class TriadNode(Node):
     def is_store_late(self) -> bool:
         """Whether clients' requests must wait, to give the server time to renew its etcd lease.
 
-        That is so when 40 % of the etcd lease have passed since its last renewal, which was due
-        after 25 % at the latest. A flood of requests could otherwise delay the renewal until this
-        server is no longer master.
+        The server normally renews its etcd lease after at most 25 % of the lease's length. The
+        result is True when 40 % has passed without a renewal. A flood of requests could otherwise
+        delay the renewal until this server is no longer master.
         """
         session = self.store.session
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until

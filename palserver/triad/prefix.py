@@ -1,9 +1,9 @@
-"""Find the folder in etcd that has a triad's keys, unless ``--etcd-prefix`` names it.
+"""Find the key prefix under which a triad keeps its data in etcd, if ``--etcd-prefix`` is not set.
 
-A new triad names its folder after the first vendor in its license. A later license can have another
-first vendor. A server that then used the new name would never meet the other two, which are still
-in the old folder. So each server stores the name in its state folder, and a server without a stored
-name searches etcd for its triad.
+A new triad makes its prefix from the first vendor in its license, such as ``/palserver/acme/``. A
+later license can have another first vendor. A server that then used the new vendor's prefix would
+never meet the other two, which still use the old prefix. So each server stores the prefix in its
+state folder, and a server without a stored prefix searches etcd for its triad.
 """
 
 from __future__ import annotations
@@ -28,22 +28,23 @@ MEMORY = "prefix.json"
 VERSION = 1
 FOLDERS_LIMIT = 100
 LOOK_S = 5.0
-"""How often a server that has met no other server of its triad searches etcd's folders again."""
+"""How often a server searches etcd's key prefixes again while it has met no other server."""
 
 log = logging.getLogger("palserver")
 
 
 class Evidence(NamedTuple):
-    """The signs that a folder of etcd belongs to this triad, strongest first.
+    """The signs that the data under one key prefix in etcd belongs to this server's triad.
 
-    Folders are compared by these tuples, and the greatest wins.
+    The fields are in order of importance, so the prefix with the greatest tuple is chosen.
 
     Attributes:
-        peers: How many other servers of this triad run there; -1 if the folder may not be read.
-        has_own_table: Its seat table names a server of this license, and has the cluster id of this
-            server's local copy.
-        has_table: Its seat table names a server of this license.
-        term: The latest term of such a table.
+        peers: How many other servers of this triad are running with that prefix. It is -1 if etcd
+            does not permit this server to read there.
+        has_own_table: ``has_table`` is true, and that seat table also has the same cluster id as
+            this server's local copy.
+        has_table: There is a seat table under the prefix, and it names a server of this license.
+        term: The latest term of that seat table; 0 if ``has_table`` is false.
     """
 
     peers: int = 0
@@ -53,15 +54,17 @@ class Evidence(NamedTuple):
 
 
 class PrefixFinder:
-    """Finds the triad's folder in etcd, and remembers it in ``prefix.json``.
+    """Finds the key prefix, such as ``/palserver/acme/``, under which a triad has its data in etcd.
 
-    A remembered folder becomes the prefix of ``etcd`` at once. Coroutines raise EtcdError.
+    The prefix is saved in the file ``prefix.json``. If an earlier run has saved a prefix, the
+    constructor sets it on the client ``etcd``. The coroutines raise EtcdError.
 
     Args:
-        etcd: A client without a prefix.
-        folder: The state folder.
-        vendors: The vendors of the license; a new triad is called after the first.
-        servers: The ids of the SERVER lines, as in `Presence.servers`.
+        etcd: The client for etcd. Its prefix is not set yet.
+        folder: The server's state folder, which holds ``prefix.json``.
+        vendors: The vendor names in the license. A new triad makes its prefix from the first name.
+        servers: The ids of the three servers in the license. A saved prefix is ignored if it was
+            saved for a triad with none of these servers.
     """
 
     def __init__(
@@ -80,11 +83,11 @@ class PrefixFinder:
                 etcd.prefix = stored["prefix"]
 
     async def find(self, own: Presence, cluster: str) -> str:
-        """Return the folder of etcd that this server should use now.
+        """Return the key prefix in etcd that this server should use now.
 
-        ``cluster`` is the cluster id of the local copy. Until the server has met another server of
-        its triad, it searches all folders every few seconds: the others may have started later, in
-        another folder.
+        Until this server has met another server of its triad, it searches all prefixes every few
+        seconds, because the others may have started later and chosen another prefix. ``own``
+        describes this server, and ``cluster`` is the cluster id in its local copy.
         """
         prefix = self._etcd.prefix
         if prefix is not None and (self._has_met or clock.elapsed_s() < self._look_at):
@@ -117,9 +120,9 @@ class PrefixFinder:
                 await asyncio.to_thread(write_json, self._path, members)
 
     async def _list_folders(self) -> list[str]:
-        """Return the folders that triads have in etcd.
+        """Return the key prefix of each triad that has data in etcd, such as ``/palserver/acme/``.
 
-        It reads only one key of each folder, since a folder may have many thousands.
+        It reads only one etcd key under each prefix, since there may be many thousands.
         """
         root = self._etcd.below(ROOT)
         folders = list[str]()
@@ -137,7 +140,7 @@ class PrefixFinder:
         return folders
 
     async def _weigh(self, folder: str, own: Presence, cluster: str) -> Evidence:
-        """Read a ``folder`` of etcd, and return the signs that it belongs to this server's triad.
+        """Return the signs that the etcd keys with the prefix ``folder`` belong to this triad.
 
         ``own`` describes this server, and ``cluster`` is the cluster id of its local copy.
         """
@@ -171,9 +174,9 @@ class PrefixFinder:
     async def _is_running(self, lease: int) -> bool:
         """Return whether the server with this etcd lease has renewed it in the last 5 s.
 
-        That a server has a key in etcd does not prove that it runs, since the keys of a killed
-        server can stay for minutes. If another vendor's triad has just run on the same ports, this
-        triad would mistake those keys for its own servers, and take over that triad's seat table.
+        This tells a running server from a killed one, whose etcd keys can stay for minutes. When
+        another vendor's triad has just been killed on the same machines and ports, its servers
+        would otherwise pass for this triad's, and this triad would take over the wrong seat table.
         """
         answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         left_s = int(answer.get("TTL", 0))

@@ -24,9 +24,9 @@ from palserver.triad.etcd import Etcd, EtcdError, cluster_of
 from palserver.triad.lineage import LAST_WRITE, Lineage, WriteId
 
 PATIENCE_S = 3.0
-"""How long this machine's etcd member may fail to vote before the server warns.
+"""How long this machine's etcd member may be missing from etcd's quorum before the server warns.
 
-That is longer than a normal election of etcd's leader, during which no member answers.
+That is longer than a normal election of etcd's leader, during which no etcd member answers.
 """
 
 NO_VOTE = (
@@ -44,10 +44,11 @@ NO_PARTNER = (
 
 
 def find_own_url(urls: Sequence[str], host: str, other_hosts: Sequence[str]) -> str:
-    """Return the URL, among the ``urls`` of a site's own etcd, of the member on this machine.
+    """Return which of the etcd members at ``urls`` runs on this machine, judged by host names.
 
-    ``host`` and ``other_hosts`` are from the SERVER lines. The result is empty if etcd runs on
-    other machines, or if the names do not tell which member belongs to this server.
+    This is for an etcd that the administrator runs. ``host`` is the host on this server's SERVER
+    line, and ``other_hosts`` are the hosts on the other two lines. The result is the member's URL.
+    It is empty if etcd runs on other machines, or if the names leave it open.
     """
 
     def is_on(url: str, server_host: str) -> bool:
@@ -69,11 +70,14 @@ def _is_local(host: str) -> bool:
 
 
 class OwnVote:
-    """Finds out whether the etcd member on this machine, at ``url``, counts for etcd's quorum.
+    """Checks whether the etcd member on this machine works, and so counts towards etcd's quorum.
+
+    While it does not, etcd needs both other machines, and neither of them may be stopped.
 
     Attributes:
-        counts: The result of the last `check`. Always true if ``url`` is empty, since etcd then
-            loses nothing with this machine.
+        url: The URL of this machine's etcd member; empty if etcd runs only on other machines.
+        counts: Whether the etcd member worked at the last `check`. When this machine has no etcd
+            member, there is nothing to check, and the value is always True.
     """
 
     def __init__(self, etcd: Etcd, url: str) -> None:
@@ -83,11 +87,16 @@ class OwnVote:
         self.counts = not url
 
     async def check(self, cluster: str, *, does_etcd_work: bool) -> None:
-        """Test whether this machine's etcd member votes, by reading a key from that member alone.
+        """Test whether this machine's etcd member counts for etcd's quorum, and set ``counts``.
 
-        A member answers such a read only if it has a leader, has caught up with that leader, and is
-        a full member. It must also be in the etcd ``cluster`` that the triad uses. While
-        ``does_etcd_work`` is false, a failure does not lead to a warning about this member.
+        The test is a read from that member alone. A member answers it only if it has caught up with
+        etcd's leader and has the right to vote.
+
+        Args:
+            cluster: The id of the etcd cluster that the triad uses. An answer with another id
+                counts as a failure.
+            does_etcd_work: False when etcd as a whole is down. A failure is then not this member's
+                fault, and leads to no warning about it.
         """
         etcd = self._etcd
         self._missed_since = min(self._missed_since, clock.elapsed_s())
@@ -99,7 +108,7 @@ class OwnVote:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether this machine's etcd member has failed to vote for long enough to warn of it."""
+        """Whether this machine's etcd member has been out of etcd's quorum long enough to warn."""
         return not self.counts and clock.elapsed_s() > self._missed_since + PATIENCE_S
 
 

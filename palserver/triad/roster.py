@@ -18,26 +18,32 @@ from palserver.triad.lineage import Lineage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Presence:
-    """What a running server tells the others about itself, through a key in etcd.
+    """What a running server writes to etcd about itself, for the other two servers to read.
 
-    The fields are a stored format.
+    The fields are stored as JSON that other releases read, so they must keep their names.
 
     Attributes:
-        server: The id of its SERVER line, which stays the same in a later license.
-        name: Its ``port@host``. If the line has no port, this has the port that it has taken.
-        servers: The ids of the three SERVER lines of its license, in their order.
-        alphabetical: The same ids, sorted by host.
-        primary_is_master: Its license has the keyword PRIMARY_IS_MASTER.
-        digests: Digests of its settings and files, by which the servers notice differences. They
-            cover the license lines that release 0.3.0 would serve, so all releases agree on them.
-        served_digests: The same for the lines that it really serves. Empty up to release 0.3.0.
-        history: The id of its usage history.
-        is_ready: It has loaded the current seat table.
-        has_vote: The etcd member on its machine votes, or it has none. Up to 0.5.0 always true.
-        brings: The term and number of the last write in its local copy, if etcd has lost that
-            write; otherwise empty. Nobody serves until such a copy is written back to etcd.
-        awaits: Before a new triad's first election, the absent servers that it knows to have
-            granted seats before.
+        server: The server's id, such as ``27000@0a1b2c3d4e5f``: the port and host ID of its SERVER
+            line.
+        name: Its ``port@host``, with the port on which it really listens.
+        servers: The ids of the three servers in its license, in the order of the SERVER lines.
+        alphabetical: The same ids, sorted by host name.
+        primary_is_master: Whether its license has the keyword PRIMARY_IS_MASTER.
+        digests: Hashes of its settings, license and options file. The servers compare them, and
+            warn if they differ. They are computed as in release 0.3.0, which served fewer license
+            lines, so that a server of that release sees no false difference.
+        served_digests: Such hashes computed from all license lines that the server serves. Releases
+            up to 0.3.0 leave this empty.
+        history: The id of its usage history file.
+        is_ready: Whether it has loaded the current seat table.
+        has_vote: False while the etcd member on its machine does not count for etcd's quorum.
+            Releases up to 0.5.0 do not report this, and are taken as True.
+        brings: Normally empty. When etcd has lost data that the server's local copy still has, this
+            identifies the copy's last write, as ``[term, number of the write]``. No server grants
+            seats until such a copy has been written back to etcd.
+        awaits: The ids of servers that must join before a new triad elects its first master,
+            because they have granted seats before, for example as a single server. It is empty
+            after that election.
     """
 
     server: str
@@ -54,12 +60,12 @@ class Presence:
     awaits: list[str] = field(default_factory=list)
 
     def encode(self) -> bytes:
-        """Return the JSON that is stored in this server's key in etcd."""
+        """Return the JSON that this server writes to etcd to tell the others about itself."""
         return json.dumps(asdict(self)).encode()
 
     @classmethod
     def decode(cls, value: bytes) -> Presence:
-        """Read the JSON from a server's key in etcd. Fields of a later release are ignored."""
+        """Parse the JSON that a server has written to etcd about itself; ignore unknown fields."""
         members = json.loads(value)
         return cls(
             **{each.name: members[each.name] for each in fields(cls) if each.name in members}
@@ -71,10 +77,10 @@ class Roster:
     """Which servers were running, and who was master, when one server last read etcd.
 
     Attributes:
-        own: The server that has read etcd.
-        others: All other servers that run, by `Presence.server`.
-        master: The server that has the master key; empty if none has.
-        joined: All servers that have ever run in this triad.
+        own: This server.
+        others: The other running servers, by their ids.
+        master: The id of the server that has the master key; empty if none has.
+        joined: The ids of all servers that have ever run in this triad.
         lineage: Which writes the seat table in etcd has.
     """
 
@@ -88,8 +94,9 @@ class Roster:
     def peers(self) -> list[Presence]:
         """The running servers that are in this server's license, and have this server in theirs.
 
-        This server and one of them make a quorum. Both licenses must agree, so that a machine which
-        a newer license has replaced finds no quorum with its old license.
+        This server and any one of them make a quorum. Both licenses must agree, for the case that a
+        machine was replaced but still runs with the old license. The other servers' new license
+        does not name that machine, so it finds no quorum.
         """
         named = [each for each in self.others.values() if each.server in self.own.servers]
         return [each for each in named if self.own.server in each.servers]
@@ -101,9 +108,12 @@ class Roster:
 
     @property
     def awaited(self) -> list[str]:
-        """The servers that must join a new triad before it may elect its first master.
+        """The ids of the servers that must join a new triad before it may elect its first master.
 
-        They have granted seats before, which would otherwise be granted a second time.
+        When a site grows from one server to three, programs still hold seats from the old single
+        server. If the two new servers began without it, they would grant those seats a second time.
+        So the list has each server that has not joined and whose status has shown that it has been
+        master. The list is empty once the triad has had a master.
         """
         if self.lineage.last_write.token or self.repairer:
             return []
@@ -114,8 +124,9 @@ class Roster:
     def is_outsider(self) -> bool:
         """Whether other servers run, but none of them can form a quorum with this server.
 
-        A quorum needs two servers whose licenses name each other. So this server has been replaced,
-        or it is new and the others still have the old license.
+        A quorum needs two servers whose licenses name each other. That fails when this server has
+        been replaced by another machine, or when it is new and the others still have the old
+        license.
         """
         return bool(self.others) and not self.peers
 
@@ -153,13 +164,13 @@ class Roster:
     def has_foreign_table(self) -> bool:
         """Whether the seat table in etcd belongs to another triad.
 
-        That happens if two triads are given the same folder in etcd. This server must then neither
-        serve from the table nor copy it. The sign is that the table's last master had none of this
-        license's SERVER lines.
+        That happens when two triads are given the same key prefix in etcd. This server must then
+        neither serve from the table nor copy it. The sign is that the license of the table's last
+        master names none of the servers in this server's license.
 
-        A triad that has changed all its ports shows the same sign. So the table still counts as
-        this triad's if one of its running servers has been the table's master, and no server with
-        an old SERVER line runs.
+        A triad that has changed all its ports shows the same sign, since the port is part of a
+        server's id. So the table still counts as this triad's if one of its running servers has
+        been the table's master, and no server with an old id is running.
         """
         meta = self.lineage.meta
         owners = {*meta.servers}
@@ -183,8 +194,9 @@ class Roster:
     def may_hold_key(self) -> bool:
         """Whether this server may have the master key.
 
-        Normally the primary and the secondary may. While etcd lacks seats, only the server that
-        must write them back from its local copy may, even if that is the tertiary.
+        Normally the primary and the secondary may. When etcd has lost seats, for example after a
+        restore from a backup, one server writes them back from its local copy. During that time
+        only that server may have the master key, even if it is the tertiary.
         """
         if self.has_foreign_table or self.is_outsider:
             return False
@@ -207,16 +219,16 @@ class Roster:
     def is_primary_due(self) -> bool:
         """Whether the primary is back, and must become master because of PRIMARY_IS_MASTER.
 
-        It is False until the etcd member on the primary's machine counts for etcd's quorum. After
-        an earlier handover, the status would show one master and two standbys. An administrator
-        would then think it safe to stop a standby, and etcd would lose its quorum.
+        The handover waits until the etcd member on the primary's machine counts for etcd's quorum.
+        If it came sooner, the status would show one master and two standbys while only two etcd
+        members work. An administrator might then stop a standby, and etcd would lose its quorum.
         """
         is_wanted = self.own.primary_is_master and self.is_primary_ready
         return is_wanted and self.others[self.order[0]].has_vote
 
     @property
     def depends_on_master(self) -> bool:
-        """Whether this server would lose its quorum with the master, although all three run.
+        """Whether this server would have no quorum if the master stopped, although all three run.
 
         That happens while a license with a new SERVER line has reached only some servers, so that
         this server and the other standby do not name each other in their licenses.

@@ -1,8 +1,8 @@
 """Turn seat records into rows of etcd and back, and merge two seat tables. No I/O.
 
-A *row* is a key with its value. ``table/held/ID`` has all seats of one checkout.
-``table/dead/TERM-WRITE`` has the *dead ids* of one write: checkouts that were returned, and that a
-late request must not revive.
+A *row* is an etcd key with its value. The row ``table/held/ID`` has all seats of one checkout. The
+row ``table/dead/TERM-WRITE`` has the ids of the checkouts that were returned in one write. These
+*dead ids* are kept so that a delayed request cannot get a seat for a checkout that has ended.
 """
 
 from __future__ import annotations
@@ -45,14 +45,15 @@ PRUNED_AT_ONCE = 16
 """How many old rows with the ids of returned checkouts one write deletes at most."""
 
 Rows = dict[str, bytes | None]
-"""Changes to etcd: the new value of each key, or None to delete the key."""
+"""Changes to etcd: the new value of each etcd key, or None to delete that key."""
 
 
 class StoredTable:
-    """A seat table in memory that converts between seat records and the keys (rows) of etcd.
+    """A seat table in memory that converts between seat records and *rows*: etcd keys with values.
 
-    It has only what etcd has stored or is being sent. The master decides on a separate table, which
-    is ahead of this one. In all methods, ``now`` is `clock.elapsed_s`.
+    It has only the changes that etcd has stored or that are on their way to etcd. The master makes
+    its decisions on a separate table, which gets each change earlier. In all methods, ``now`` is a
+    reading of `clock.elapsed_s`.
     """
 
     def __init__(self) -> None:
@@ -62,9 +63,10 @@ class StoredTable:
         self._dead_count = 0
 
     def read(self, rows: Mapping[str, bytes | None], version: Version, now: float) -> None:
-        """Apply rows that were read from etcd to the table. Raises ValueError for unreadable rows.
+        """Update this seat table from keys and values (``rows``) that were read from etcd.
 
-        ``version`` identifies the master's last decision that these rows contain.
+        A value of None stands for a deleted etcd key. ``version`` identifies the master's last
+        decision that the rows contain. Raises ValueError for a value that cannot be parsed.
         """
         held: list[SeatRecord] = []
         freed: list[SeatRecord] = []
@@ -85,10 +87,10 @@ class StoredTable:
     def write(
         self, records: Sequence[Record], write_id: WriteId, now: float, *, dead_s: float
     ) -> Rows:
-        """Apply the master's records to the table, and return the rows to write to etcd for them.
+        """Apply changed seat records to the table, and return the etcd keys and values to write.
 
-        The ids of returned checkouts stay in etcd for ``dead_s`` seconds. The result also deletes
-        some rows with older ids.
+        The ids of returned checkouts are kept in etcd for ``dead_s`` seconds. The result also
+        deletes some etcd keys with ids that are older than that.
         """
         changed: dict[str, None] = {}
         dead = []
@@ -119,7 +121,7 @@ class StoredTable:
         return rows
 
     def _count_dead(self, key: str, size: int, now: float) -> None:
-        """Note that the row ``key`` has ``size`` ids of returned checkouts; 0 if it is deleted."""
+        """Note that the etcd key ``key`` lists ``size`` returned checkouts; 0 if it was deleted."""
         self._dead_count += size - self._dead.pop(key, (now, 0))[1]
         if size:
             self._dead[key] = now, size
@@ -128,8 +130,9 @@ class StoredTable:
 def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
     """Split the master's records into parts that are small enough for one write to etcd.
 
-    The master may fail between two writes. So a part ends only between two licensing decisions, or
-    after the id of a returned checkout. No checkout is ever stored with only some of its seats.
+    The master may fail between two writes, and no checkout may then be left in etcd with only some
+    of its seats. So a part ends only where it is safe: after all records of one decision, such as a
+    grant, or after the id of a returned checkout.
     """
     start = 0
     size = 0
@@ -144,9 +147,13 @@ def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
 
 
 def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
-    """Group the records that must be written to etcd together.
+    """Cut ``records`` into the shortest runs that must each reach etcd in a single write.
 
-    For each group, yield the index after its last record, and its estimated size in bytes.
+    A run ends where the records of the next licensing decision begin, or after the id of a returned
+    checkout. So the seats of one grant stay together.
+
+    Yields the end index of each run, and the run's estimated size in bytes. For example, a grant of
+    three seats and then a grant of one seat give the end indexes 3 and 4.
     """
     size = 0
     last: Record | None = None
@@ -167,10 +174,10 @@ def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
 
 
 def split_rows(rows: Rows) -> Iterator[Rows]:
-    """Split rows into parts that are small enough for one write to etcd.
+    """Split changes to etcd keys into parts that are small enough for one write to etcd.
 
-    Deletions come first. A seat that has passed from one checkout to another is then never stored
-    for both at once.
+    Deletions come first. When a seat has passed from one checkout to another, etcd thus never has
+    it under both checkouts at once.
     """
     part: Rows = {}
     size = 0
@@ -192,16 +199,16 @@ def changes_to_replace(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -
 def changes_to_merge(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes], *, is_foreign: bool = False
 ) -> Rows:
-    """Return the changes that add the seats of a local ``copy`` to the rows ``stored`` in etcd.
+    """Return the changes that add the seats of a local ``copy`` to the table ``stored`` in etcd.
 
-    This is for a copy and an etcd that each have writes which the other lacks.
+    This is used when the copy and etcd each have writes that the other lacks.
 
-    The holders of both tables may be at work, so all are kept. If both tables gave away the same
-    seat number, the copy's holder gets another number, if need be beyond the size of the pool. Then
-    nothing is granted until enough seats are back.
+    Programs may be using the seats of both tables, so all holders are kept. If both tables gave
+    away the same seat number, the copy's holder gets another number. More seats than are licensed
+    may then be in use, and nothing is granted until enough have been returned.
 
-    A checkout that either table knows as returned is dropped. Otherwise a copy that lacks the last
-    master's final write would bring back the seats which that write has returned.
+    A checkout that either table knows as returned is dropped. Otherwise a copy that was made just
+    before a return would bring the returned seat back.
 
     ``is_foreign`` says that the copy is from another cluster, such as a former single server. A
     return in the copy then frees no seat in etcd. And a borrowed seat in the copy is kept even if
@@ -241,10 +248,11 @@ def changes_to_merge(
 def _lengthened(
     stored: Mapping[str, bytes], copy: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
-    """Yield each checkout's row of etcd with the local copy's ttl, if that ttl is longer.
+    """Find the checkouts that have a longer ttl in the local ``copy`` than in etcd (``stored``).
 
-    The client may have been told the longer ttl. A master that waited only for the shorter ttl
-    would free a seat that is still in use.
+    Yields the etcd key of each, and its value with the longer ttl. The client may have been told
+    the longer ttl. A master that waited only for the shorter ttl would free a seat that is still in
+    use.
     """
     for key, value in stored.items():
         if key.startswith(HELD) and copy.get(key, value) != value:
@@ -256,9 +264,10 @@ def _lengthened(
 
 
 def _returned(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Iterator[str]:
-    """Yield the keys of checkouts that etcd has as held, but the local copy knows as returned.
+    """Yield the etcd key of each checkout that is held in etcd, but returned in the local ``copy``.
 
-    Shared seats are left out, since other programs may still use them.
+    ``stored`` is the seat table in etcd. Checkouts that share their seats under ``DUP_GROUP`` are
+    left out, since other programs may still use those seats.
     """
     dead = {each for key, ids in copy.items() if key.startswith(DEAD) for each in from_json(ids)}
     for key, value in stored.items():

@@ -1,7 +1,8 @@
-"""Notice that all three machines were reset to snapshots, and warn of it. No I/O.
+"""Notice that all three machines of a triad were rolled back to an earlier state. No I/O.
 
-After such a reset, etcd and all local copies of the seat table agree, so no server notices. Only
-running programs remember a higher term. They refuse the master as outdated, and go on searching.
+That happens when virtual machines are reset to snapshots of their disks. etcd and all local copies
+of the seat table then agree on an old term, so no server sees a fault. But running programs
+remember a higher term. They refuse the master as outdated, and go on searching.
 
 Their requests reveal that in two ways. A program that saw the last master fail names that master's
 term in the header ``After-Term``. Any other program sends the same renewal again and again.
@@ -20,9 +21,9 @@ from palserver.triad.lineage import Lineage
 
 REPEATS = 8
 WINDOW_S = 15.0
-"""A program that sends the same renewal `REPEATS` times within this time refuses the master.
+"""A program that sends one renewal `REPEATS` times within this time is refusing the master.
 
-A program that believes the master stops searching after its first answer.
+If it accepted the master's answer, it would not send that renewal again.
 """
 
 COUNTED_LIMIT = 20_000
@@ -35,10 +36,14 @@ _TEXT = (
 
 
 class SnapshotResetDetector:
-    """Looks in a server's requests for programs that refuse the master as outdated.
+    """Notices from clients' requests that all three servers were rolled back to an earlier state.
 
-    That happens after all three machines were reset to snapshots. ``copied`` describes the server's
-    local copy of the seat table at its start, and gives the cluster id.
+    When the three virtual machines are reset to snapshots of their disks, the triad goes on with an
+    old term. Running programs have seen a higher term, so they ignore the master's answers and keep
+    asking. This class looks for such requests, and provides a warning for the status.
+
+    ``copied`` describes the server's local copy of the seat table at startup. Only its cluster id
+    is used.
     """
 
     def __init__(self, copied: Lineage) -> None:
@@ -48,10 +53,12 @@ class SnapshotResetDetector:
         self._seen_at = LONG_AGO
 
     def note(self, call: ClientCall, lineage: Lineage, *, is_master: bool) -> None:
-        """Note a request from a client that searches for a master, although a master serves.
+        """Check whether a client's request shows that the client refuses the master as outdated.
 
-        It is a sign of a reset if the client names a later term than the present one, which
-        ``lineage`` has, or if it sends the same renewal again and again.
+        It is called for the requests of clients that search for a master although one is serving.
+        There are two signs: the client names a higher term than the triad's present one, or it
+        sends the same renewal again and again. ``lineage`` has the present term, and ``is_master``
+        says whether this server is the master.
         """
         # The clients of an earlier triad or single server name its terms until they know this one.
         if (
@@ -75,6 +82,6 @@ class SnapshotResetDetector:
                     self._seen_at = now
 
     def warnings(self) -> Iterator[str]:
-        """Yield the warning that the machines seem reset to snapshots, for a day after any sign."""
+        """Yield a warning if, within the last day, a client has refused the master as outdated."""
         if clock.elapsed_s() < self._seen_at + SHOWN_S:
             yield _TEXT
