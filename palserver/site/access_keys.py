@@ -1,6 +1,6 @@
 """Read the file of ``--access-keys``.
 
-Any line may be a secret key, so errors and warnings give only the number of a line.
+Any line may be a secret access key, so errors and warnings give only the number of a line.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ _STRAY = {
 def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
     """Return the digest of each access key in a file, and warnings about suspicious lines.
 
-    A line is suspicious if it looks like a heading, a comment or a list. It still counts as a key.
+    A line is suspicious if it looks like a heading, a comment or a list. It still counts as an
+    access key.
 
     The digests and warnings are empty if ``path`` is None. Blocks. Raises ConfigError.
     """

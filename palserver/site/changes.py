@@ -50,28 +50,32 @@ class Held(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Served:
-    """A summary of what a server's files serve, with all that `compare` needs.
+    """A summary of a server's license, options and certificates, for comparing old and new files.
 
     It is stored in the state folder, and a running server sends it to ``palserver check`` as JSON.
-    Other releases read both, so the names of the members must not change.
+    Other releases read both, so the names of the fields must not change.
 
     Attributes:
         pools: The served license lines of each feature.
         signers: For each feature, the publishers' public keys that have signed its lines. An empty
             string stands for unsigned lines.
         rules: The lines of the options file, without comments.
-        certificates: The certificates by their use, which is ``TLS`` or ``etcd``.
-        access_keys: The first 16 digits of the digest of each access key.
-        servers: The SERVER lines in the form of SERVERNAME.
+        certificates: The certificate for clients under ``TLS``, and the one for etcd under
+            ``etcd``.
+        access_keys: The first 16 digits of the hash of each access key.
+        servers: The hosts and ports of the SERVER lines, written as in SERVERNAME.
         closed: The features that the options file gives to nobody, each with the cause.
         licenses: The paths of the license files.
         left_out: The files that ``--license`` names but that are not served, each with the cause.
-        shared: For each feature, the sum of its lines' seats minus the size of its pool. Rival
-            orders of 5 and 3 seats make a pool of 5, so the value is 3.
-        terms: Every keyword of every license line. None if the server is older than 0.4.0.
-        unserved: The features that have a line in the files but get no seat, each with the cause.
+        shared: For each feature, how many seats to subtract from the sum of its lines, because
+            rival orders are not added up. Rival orders of 5 and 3 seats give 5 seats, so the value
+            is 3.
+        terms: Every keyword and value of every license line. None if the summary comes from a
+            server older than 0.4.0.
+        unserved: The features that the license names but of which the server serves no line, each
+            with the cause.
         has_foreign_certificate: Whether the TLS certificate is for none of the server's names.
-        allows_plain: Whether ``--allow-plain`` is set.
+        allows_plain: Whether ``--allow-plain`` is set, so that clients may connect without TLS.
     """
 
     pools: Mapping[str, Sequence[Seats]]
@@ -91,7 +95,7 @@ class Served:
 
     @classmethod
     def of(cls, files: Files) -> Served:
-        """Return the summary of a server's ``files``: their seats, rules, keys and certificates."""
+        """Return the summary of a server's ``files``: its license, options and certificates."""
         lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
         )
@@ -162,12 +166,12 @@ class Served:
 
 
 class Comparison(NamedTuple):
-    """What new files would do, in sentences for the administrator.
+    """What a server's new license, options or certificates would do, in sentences to print.
 
     Attributes:
-        changes: How they differ from the files in force.
-        problems: How they would take seats from running programs, or lock clients out. A reread
-            refuses such files without ``--force``.
+        changes: How the new files differ from the files in force.
+        problems: How the new files would take seats from running programs, or lock clients out. If
+            there are any problems, a reread refuses the files unless ``--force`` is given.
     """
 
     changes: list[str]
@@ -287,7 +291,7 @@ def _list_license_changes(old: Served, new: Served) -> Iterator[str]:
 
 
 def _machine(served: Served, subject: str) -> tuple[str | None, ...]:
-    """Return the host ID and key of one SERVER line; ``subject`` is, for example, "SERVER 2"."""
+    """Return the host ID and public key of the SERVER line ``subject``, such as "SERVER 2"."""
     lines = (served.terms or {}).get(subject, ())
     return tuple(line.get(term) for line in lines for term in ("hostid", "key"))
 
@@ -325,7 +329,8 @@ def _problems_for_holders(
 ) -> Iterator[str]:
     """Yield a sentence for each held feature and version whose holders would lose their seats.
 
-    They do if the new files lack the feature or the version, or are signed with another key.
+    They do if the new files lack the feature or the version, or are signed with another publisher's
+    key.
     """
     for each in held:
         feature = each.feature
@@ -345,11 +350,11 @@ def _problems_for_holders(
 
 
 def _needs_other_key(old: Served, new: Served, feature: str) -> bool:
-    """Whether a feature's ``new`` license lines have a signer that the ``old`` lines lacked.
+    """Whether the ``new`` lines of a feature are signed with a publisher's key that is new.
 
-    Running programs may not accept that signer's key. But the result is False if one of the old
-    lines was unsigned. Programs that check signatures could get no seat then, so none of them holds
-    one.
+    Running programs that check signatures may not know that key, and would lose their seats. The
+    result is False if one of the ``old`` lines was unsigned: such programs could not get a seat
+    from the old lines either, so they have none to lose.
     """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 

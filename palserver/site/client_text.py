@@ -46,13 +46,16 @@ def _without_notes(record: Record, line: FeatureLine | PackageLine) -> list[Toke
 def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
     """Return the PACKAGE lines that a feature line enables, in the order to send them to clients.
 
-    The order matters if several packages have the same name and version. Clients up to release
-    0.3.0 read only the first of them, and refuse any component that it lacks. Servers up to 0.3.0
-    sent the package that comes first in the license files, so those clients may need its
-    components.
+    The order matters when several PACKAGE lines have the same name and version. A client up to
+    release 0.3.0 reads only the first of them, and refuses a component that this line lacks. Such a
+    client may rely on the components of the line that comes first in the license files, since an
+    old server sent it that line.
 
-    Packages whose license has not ended come first. Among them, a package comes earlier if it has
-    more of those needed components, and then if it has more components in all.
+    So the lines are sorted by these criteria:
+
+    1. The license that enables the line has not ended.
+    2. The line has more of the components on which an old client may rely.
+    3. The line has more components in all.
     """
     enabled = [(line, package) for line, package, _ in enabled_packages(served)]
     valid = {package.line for line, package in enabled if not line.is_expired(today)}

@@ -28,11 +28,12 @@ class ComingLines:
     Times are in seconds since 1970.
 
     Attributes:
-        from_s: The start of the period in which neither the served lines nor this object change.
-        until_s: The end of that period. The server must then choose its lines again.
-        pools: For each change within the next ``--warn-days``, its time and the lines that are
-            served from then on.
-        new_keys: A warning for each of these changes that brings another publisher's key.
+        from_s: The start of the period for which this object is valid.
+        until_s: The end of that period. The server must then choose its license lines again.
+        pools: Maps the time of each coming change to the license lines of each feature from then
+            on. It has only the changes within the next ``--warn-days`` days.
+        new_keys: A warning for each of these changes after which a feature is signed with another
+            publisher's key.
     """
 
     from_s: float = LONG_AGO

@@ -1,9 +1,9 @@
 """Decide whether a server runs its own member of etcd, and remember that in ``etcd.json``.
 
-With three SERVER lines and no setting for etcd, a server runs its own member. That is wrong for a
-server that has used an external etcd, and whose setting ``etcd`` was deleted by mistake: it would
-start an empty etcd, and never meet the other two servers. The file lets such a start be refused.
-All calls block.
+With three SERVER lines and no setting for etcd, a server runs its own etcd member. That is wrong
+for a server that has used an external etcd, and whose setting ``etcd`` was deleted by mistake: it
+would start an empty etcd, and never meet the other two servers. ``etcd.json`` records the earlier
+choice, so that such a start can be refused. All calls block.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ SEATS_FILE = "triad.db"
 def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
     """Return the settings, with ``with_etcd`` turned on if a triad names no external etcd.
 
-    ``read`` is the license. Raises ConfigError if the settings for etcd contradict each other or
-    the number of SERVER lines. It does so too if they name no etcd, although the state folder was
-    last used with an external etcd.
+    ``with_etcd`` makes the server run its own etcd member. ``read`` is the license.
+
+    Raises ConfigError if the settings for etcd contradict each other or the number of SERVER lines.
+    It also raises when the state folder was last used with an external etcd and ``--etcd`` is now
+    missing, since that setting was probably deleted by mistake.
     """
     if not read.is_triad:
         if settings.uses_etcd:

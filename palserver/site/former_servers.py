@@ -20,10 +20,13 @@ from palserver.model.timing import LONG_AGO
 from palserver.site.server_memory import ServerMemory
 
 LINGER_S = 3.0
-"""How long a server still holds back after a master's last answer; that one may be restarting."""
+"""How long a server still holds back after a former server has last answered as master.
+
+That master may only be restarting.
+"""
 
 ELECTION_S = 10.0
-"""How long beyond their failover time former servers are given to elect a master."""
+"""How much longer than their failover time a server waits for former servers to elect a master."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,12 +34,13 @@ class Status:
     """What a server says of itself in its status reply. Names are ``port@host`` in lower case.
 
     Attributes:
-        address: Where it was asked, as `ServerMemory.former` has it.
-        node: Its name for itself. With ``incarnation``, it tells one process from all others.
+        address: The ``port@host`` at which the server was asked.
+        node: The name that the server gives itself.
         triad: The servers of its license; one name for a single server.
-        master: The name of the master that it knows, which may be its own; or empty.
-        gives_way_to: Its own former servers, for which it would hold back.
-        features: The features of which it has valid seats; None if it has not told them.
+        master: The name of the master that it knows, which may be its own name; empty if it knows
+            none.
+        gives_way_to: The names of its former servers. It holds back while one of them grants seats.
+        features: The features for which it has a valid license; None if that is unknown.
     """
 
     address: str = ""
@@ -61,12 +65,14 @@ class Others(NamedTuple):
     """The former servers that have answered, grouped by whether this server must hold back.
 
     Attributes:
-        serving: They grant the same seats as this server would, or follow a master that does.
-        starting: They have no master, but may have one in a moment.
-        idle: They run with the same seats, but cannot grant them at the same time as this server.
-            An example is the last running server of a triad.
-        returned: The answer came from this server itself, or from a server of its present triad.
-            These addresses need not be asked again.
+        serving: The servers that grant the same seats as this server would, or follow a master that
+            does. This server must hold back for them.
+        starting: The servers that have no master, but may have one in a moment. A starting server
+            waits a short time for them.
+        idle: The servers that are licensed for the same seats, but cannot grant them beside this
+            server. An example is the last running server of a triad, which has no quorum.
+        returned: The answers that came from this server itself, or from a server of its present
+            triad. These are not former servers after all, and need not be asked again.
     """
 
     serving: Sequence[Status] = ()
@@ -76,7 +82,7 @@ class Others(NamedTuple):
 
     @property
     def running(self) -> list[Status]:
-        """All former servers that run with the same seats."""
+        """All former servers that run and are licensed for the same seats as this server."""
         return [*self.serving, *self.starting, *self.idle]
 
 
@@ -125,9 +131,9 @@ def _count_common(own: Status, other: Status) -> int:
 def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
     """Whether the ``other`` server would grant the same seats as this server, which is ``own``.
 
-    It must have a valid license for one of this server's features. It must also have this server's
-    cluster id, or a license that names this server. These tests rule out an unrelated server that
-    has taken over a former server's address.
+    This rules out an unrelated server that has taken over a former server's address. ``other`` must
+    have a valid license for one of this server's features. It must also have this server's cluster
+    id, or belong to a triad whose license names this server.
     """
     if other.features is not None and {*other.features}.isdisjoint(own.features or ()):
         return False
@@ -160,14 +166,15 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
 def _goes_first(one: Status, other: Status) -> bool:
     """Whether the server ``one`` may serve, while ``other`` must hold back.
 
-    This breaks the tie if each has the other as a former server. A triad wins against a single
-    server. Otherwise the alphabetical order of the names decides.
+    When each of two servers has the other as a former server, both would hold back, so this breaks
+    the tie. A triad wins against a single server. Otherwise the alphabetical order of the names
+    decides.
     """
     return (len(one.triad) == 1, sorted(one.triad)) < (len(other.triad) == 1, sorted(other.triad))
 
 
 class Hold:
-    """Decides from a series of answers whether a server holds back, and so grants no seat.
+    """Decides from its former servers' status replies whether a server must hold back.
 
     Times are seconds of `clock.elapsed_s`.
 

@@ -21,11 +21,12 @@ from palserver.site.former_servers import Others, Status
 
 
 class Use(NamedTuple):
-    """How clients use a server, as far as that decides whom new files would affect.
+    """Who uses a server at present, so that it can tell whom a change of its files would affect.
 
     Attributes:
         held: The checkouts of each feature and version.
-        has_plain_clients: Whether a server with ``--allow-plain`` has clients without TLS.
+        has_plain_clients: Whether a server with TLS also has clients that connect without TLS, as
+            ``--allow-plain`` permits.
     """
 
     held: Sequence[Held] = ()
@@ -33,13 +34,14 @@ class Use(NamedTuple):
 
 
 class Judgment(NamedTuple):
-    """What new files do, in sentences for the administrator.
+    """What a server's new license, options or certificates do, in sentences to print.
 
     Attributes:
-        changes: How they differ from the files that were served before.
-        problems: How they take seats from running programs, or lock all clients out.
+        changes: How the new files differ from the files that were served before.
+        problems: How the new files take seats from running programs, or lock all clients out.
         warnings: What else the administrator must do, such as redirect the clients.
-        hold: Why no seat is granted with them for now; empty if seats are granted.
+        hold: Why the server would hold back with the new files, because a former server still
+            grants the same seats; empty if it would not.
     """
 
     changes: list[str]
@@ -51,10 +53,14 @@ class Judgment(NamedTuple):
 def judge_change(
     before: Served | None, after: Served, use: Use, others: Others, wall_s: float
 ) -> Judgment:
-    """Say what new files do to seats and to clients.
+    """Say what a server's new license, options or certificates do to seats and to clients.
 
-    ``before`` is what the state folder last served, or None if that is unknown. ``after`` is what
-    the new files serve. ``others`` are the answers that the former servers give now.
+    Args:
+        before: A summary of the files that the server last served; None if they are unknown.
+        after: A summary of the new files.
+        use: The present checkouts, and whether some clients connect without TLS.
+        others: The present status of the former servers.
+        wall_s: The present time, in seconds since 1970.
     """
     changes, problems = compare(before, after, use.held, wall_s) if before else Comparison([], [])
     warnings = [*_new_names(before, after), *_new_transport(before, after, use)] if before else []

@@ -16,7 +16,7 @@ from palserver.site import machine
 
 SOON_S = 2.0
 BOOT_S = 300.0
-"""For so long after the start, the name is looked up every `SOON_S`."""
+"""For this long after its start, a server looks for new addresses of its host every `SOON_S`."""
 
 LATER_S = 60.0
 

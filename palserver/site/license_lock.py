@@ -1,9 +1,9 @@
 """Keep a second server on this machine from granting the same seats.
 
 Two servers with one license would each grant all its seats. So a server takes a machine-wide lock
-for each feature. The lock's name is made from signed parts of the license: host ID, server key,
-vendor and feature. A second server therefore needs the same lock even if it has another port,
-folder or account, or a renewal of the license.
+for each feature. The lock's name is made from signed parts of the license: host ID, the server's
+public key, vendor and feature. A second server therefore needs the same lock even if it has another
+port, state folder or account, or a renewal of the license.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ class AlreadyServed(ConfigError):
 
 
 class LicenseLock:
-    """The locks on the features that this process serves. The system releases them when it ends."""
+    """Machine-wide locks that keep a second server from serving the same licensed features.
+
+    The operating system releases them when this process ends.
+    """
 
     def __init__(self, take: Callable[[str, str], Callable[[], None]] | None = None) -> None:
         self._take = take or _take
@@ -59,7 +62,7 @@ class LicenseLock:
         return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
 
     def _hold(self, wanted: dict[str, str]) -> None:
-        """Hold exactly the ``wanted`` locks, which are given as lock name and feature.
+        """Hold exactly the ``wanted`` locks. It maps each lock's name to the feature it protects.
 
         New locks are taken before old ones are released, so that no other server starts in between.
         """
@@ -106,7 +109,8 @@ def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
 def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:
     """Return the name of each lock that a server needs, with the feature that it protects.
 
-    ``slot`` tells apart several servers that the license allows on one machine.
+    When the license names one machine on several SERVER lines, several servers may run there. Each
+    then passes another ``slot``, and so gets other lock names.
     """
     names = {}
     for line in license_file.features:
@@ -119,7 +123,7 @@ def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> 
 
 
 def _identity(server: ServerLine) -> object:
-    """Return the signed parts of a SERVER line: its host IDs and its key."""
+    """Return the signed parts of a SERVER line: its host IDs and its public key."""
     return sorted(map(normalize_hostid, server.hostid.split())), server.key
 
 

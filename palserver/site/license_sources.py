@@ -30,10 +30,12 @@ class Sources:
     """The license files and the options file with all their lines, whether valid today or not.
 
     Attributes:
-        main: The file that the last ``--license`` names, if it is a complete license. Its SERVER
-            lines count, and its valid FEATURE lines are preferred to those of other files.
+        main: The file that the last ``--license`` names, if it is a complete license; otherwise
+            None. When the files disagree, the server uses this file's SERVER lines, and prefers its
+            valid FEATURE lines.
         left_out: The files that ``--license`` names but that cannot be served, each with the cause.
-        passed_over: A warning for each file that was not read because its name ends in ``.txt``.
+        passed_over: A warning for each file in a license folder that was not read because its name
+            ends in ``.txt``.
     """
 
     licenses: Sequence[LicenseFile]
@@ -48,7 +50,11 @@ class Sources:
         return replace(judgment, findings=(*judgment.findings, *self.passed_over))
 
     def choose_as_0_3(self, wall_s: float) -> LicenseFile:
-        """Return the lines of these files that release 0.3.0 would serve at ``wall_s``."""
+        """Return the lines of these files that release 0.3.0 would serve at ``wall_s``.
+
+        The servers of a triad compare hashes of these lines. During an upgrade, an old and a new
+        server with the same files thus get the same hash.
+        """
         return choose_as_0_3(self.joined, utc_day(wall_s), has_main=self.main is not None)
 
     @property
@@ -70,9 +76,10 @@ def read_sources(
     If ``only`` has paths, these license files are read in place of those in the settings. Blocks.
     Raises ConfigError.
 
-    Release 0.2.0 read only the last ``--license``, so a site may have a broken file in an earlier
-    flag. Such a site must still start: if the last flag alone is a license for this machine, each
-    earlier file that causes an error is put into `Sources.left_out` instead.
+    When ``--license`` is given several times and the last one alone is a license for this machine,
+    an error in an earlier one does not raise. That file is skipped, and listed in
+    `Sources.left_out`. Release 0.2.0 read only the last ``--license``, so a server that started
+    with it must still start.
     """
     paths = settings.licenses
     read = partial(_read, settings=settings, wall_s=wall_s)

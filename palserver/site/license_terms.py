@@ -1,8 +1,8 @@
 """Say how the lines of new license files differ from the old lines, keyword by keyword. No I/O.
 
 In this module a *term* is anything that a license line says, such as its count or its BORROW. The
-terms are taken from all members of a line, and not from a list of known keywords. So a keyword that
-a later release adds is compared without a change here.
+terms are taken from all fields of a parsed line, and not from a list of known keywords. So a
+keyword that a later release adds is compared without a change here.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 Line = Mapping[str, str]
-"""The terms of one line: the value of each keyword, empty for a keyword without a value."""
+"""The content of one license line: the value of each keyword, or "" for a keyword without one."""
 
 Terms = Mapping[str, Sequence[Line]]
-"""The lines of license files by their subject, which is a feature or such as ``SERVER 1``."""
+"""License lines, grouped under the name of their feature or under a label such as ``SERVER 1``."""
 
 SEATS_AND_DATES = frozenset({"kind", "version", "count", "expiry", "START"})
 
@@ -30,7 +30,10 @@ _NO_TERMS = frozenset({"line", "superseded_by", "attributes", "components", "SIG
 _KEYWORDS = {"heartbeat_interval_s": "HEARTBEAT_INTERVAL", "primary_is_master": "PRIMARY_IS_MASTER"}
 
 COMPARED_LIMIT = 20
-"""The most lines of one feature that are compared. The work grows with the square of this."""
+"""The most changed license lines of one feature that a reread describes one by one.
+
+Each is compared with as many old lines, so the work grows with the square of this number.
+"""
 
 
 def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:

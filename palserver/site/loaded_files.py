@@ -84,26 +84,30 @@ class Files:
 
     Attributes:
         settings: The settings by which the files were read.
-        license: All license files, joined, with the lines that count at the time.
-        license_of_0_3: The lines that release 0.3.0 would serve. The servers of a triad compare
-            these, so that old and new ones agree during an upgrade.
+        license: All license files as one, with only the lines that count on the day of reading.
+        license_of_0_3: The license lines that release 0.3.0 would serve. The servers of a triad
+            compare hashes of these, so that old and new servers agree during an upgrade.
         sources: The license files and the options file, each as it was read.
-        coming_lines: When other license lines will be served; see `at`.
+        coming_lines: The coming days on which the served lines change, as when a renewal starts.
         closed: The features that the options file gives to nobody, with the cause.
-        one_family: The lines of the options file that name only IPv4 or only IPv6 addresses.
-        server: The SERVER line of this server, which has ``role``.
+        one_family: The numbers of the options file's lines that name only IPv4 addresses, and of
+            those that name only IPv6 addresses.
+        server: This server's SERVER line. ``role`` says whether it is the first, second or third.
         lines: The served lines of each feature.
-        key_path: The file with the server's key, with which ``signer`` signs the answers.
-        certificates: By use: ``TLS`` describes ``tls``, and in a triad ``etcd`` describes
-            ``etcd_tls``.
-        etcd_member: With ``--with-etcd``, the hosts and the election timeout that the member of
-            etcd takes from the license. A change of these needs a restart.
-        etcd_keys: The keys of the SERVER lines, if the certificates for etcd are derived from them.
+        key_path: The file with the private key with which the server signs its answers.
+        certificates: A summary of the certificate for clients under ``TLS``, and of the certificate
+            for etcd under ``etcd``.
+        etcd_member: The hosts and the election timeout that this server's own etcd member takes
+            from the license. When a reread finds them changed, the server needs a restart.
+        etcd_keys: The public keys of the SERVER lines, if the certificates for etcd are derived
+            from them; otherwise empty.
         access_keys: The digest of each access key; none if the server serves everybody.
-        remarks: What in the files has no effect, or may be a mistake.
-        alerts: What needs the administrator for as long as these files are in force.
-        paths: Files that no flag names, but that were read or looked for, such as ``VENDOR.opt``.
-        refusal: The error for which newly added files of a license folder were left out, if any.
+        remarks: Messages about lines in the files that have no effect, or may be a mistake.
+        alerts: Warnings that the status shows for as long as these files are in force.
+        paths: Files that no setting names, but that were read or looked for, such as
+            ``VENDOR.opt``.
+        refusal: Normally None. When a file that was added to a license folder has an error, the
+            server goes on with its earlier files, and this is that error.
     """
 
     settings: Settings
@@ -204,7 +208,7 @@ class Files:
 
 
 def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float) -> dict[str, Any]:
-    """Return the members of `Files` that depend on the date, such as the served lines."""
+    """Return the fields of `Files` that depend on the date, such as the served license lines."""
     lines = licensed_lines(judgment.license)
     return {
         "license": judgment.license,
@@ -221,10 +225,11 @@ def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float
 def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
     """Read and check all files. Blocks. Raises ConfigError with the cause and the remedy.
 
-    For a reread, ``running`` is the present SERVER line of the server, which keeps that line.
+    For a reread, ``running`` is the server's present SERVER line, so that it is chosen again.
 
-    A stray file in a license folder must not keep a server from starting. So if the files that were
-    last in force can still be read, they are returned, with the error in `Files.refusal`.
+    When somebody has added a broken file to a license folder, the server must still be able to
+    start. So if the files that were last in force can still be read, they are returned, with the
+    error in `Files.refusal`.
     """
     try:
         with fitting_errors(settings):
@@ -316,13 +321,14 @@ def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
 def with_defaults(settings: Settings, files: Files) -> Settings:
     """Return the settings with the defaults that follow from the files filled in. Blocks.
 
-    A ``server.pem`` that was found beside the license becomes ``server_key``, so that a reread
-    keeps using it.
+    If the server's private key was found as ``server.pem`` beside the license, its path becomes the
+    setting ``server_key``, so that a reread keeps using it.
 
-    If ``listen`` is not set and the server's name leads only to the loopback address, ``listen``
-    becomes ``0.0.0.0``. That is done only if ``server.pem`` was found in this way, or if the server
-    runs its own member of etcd. Any other server may have been set up with an older release, and
-    its site may rely on it being unreachable from the network.
+    When the server's host name resolves only to a loopback address, as on Debian, other computers
+    cannot reach it. If ``listen`` is not set, it then becomes ``0.0.0.0``. That is done only if
+    ``server.pem`` was found beside the license, or if the server runs its own etcd member. Any
+    other server may have been set up with an older release, and must not become reachable by an
+    upgrade.
     """
     with_etcd = files.settings.with_etcd
     is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)

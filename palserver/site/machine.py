@@ -172,10 +172,11 @@ def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[st
 
 
 def widen(server: ServerLine) -> str | None:
-    """Return ``0.0.0.0`` if the SERVER line's host name leads only to loopback, else None.
+    """Return ``0.0.0.0`` as the address to listen on, if the host's name leads only to loopback.
 
-    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach. A host
-    such as ``localhost`` is taken as meant, and gives None.
+    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach. The
+    result is None if the host of the SERVER line has another address. It is also None for a host
+    such as ``localhost``, where the administrator wants loopback.
     """
     addresses = own_addresses(host_of(server))
     return "0.0.0.0" if addresses and listen_alerts(server, None, addresses) else None  # noqa: S104
@@ -206,10 +207,9 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
 def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
     """Test whether the server could listen after a restart, and return warnings about that.
 
-    Raises ConfigError if it could not.
-
-    ``wanted`` is the value of ``--listen``. The port is tried unless it is ``own_port``, which the
-    running server still has.
+    This is for a new license or new settings, which may name another host or port. ``wanted`` is
+    the value of ``--listen``. The port is tried unless it is ``own_port``, which the running server
+    still has. Raises ConfigError if the server could not listen.
     """
     _, port = find_place(server, wanted)
     if port not in {None, own_port}:

@@ -30,8 +30,9 @@ class OptionsMemory:
     def note(self, files: Files, *, forgets: bool = False) -> None:
         """Store the name of the options file in force.
 
-        If there is none any more, the old name is kept, so that the warning goes on. With
-        ``forgets``, as after ``reread --force``, the name is dropped.
+        When the options file has vanished or is empty, the stored name is kept, so that the server
+        goes on warning of the loss. With ``forgets``, as after ``reread --force``, the name is
+        dropped.
         """
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)

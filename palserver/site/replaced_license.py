@@ -20,14 +20,17 @@ from palserver.site.settings import KEY_FILE
 
 
 def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> LicenseFile | None:
-    """Return the license for this machine; if there are several, the one that replaces the others.
+    """Choose which of several licenses for different servers should stay on this machine.
 
-    ``served`` has the paths of the files that were last in force. The first difference decides:
+    The caller's error then names the other files as the ones to remove. The result is None if no
+    license is for this machine. ``served`` has the paths of the files that were last in force.
 
-    1. The license fits this machine better: by the key in ``server.pem``, or by a host name.
+    The first of these tests that tells two licenses apart decides:
+
+    1. The license has the public key of this machine's ``server.pem``, or names this machine.
     2. It was issued later.
-    3. It ends later. So last year's license does not count as a replacement.
-    4. It has not been in force yet.
+    3. It ends later.
+    4. It has not been in force yet, so the administrator has just added it.
     5. Its file was written later.
     """
 
@@ -44,8 +47,11 @@ def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> Lic
 def _fit(file: LicenseFile) -> tuple[bool, bool]:
     """Return two signs that a license file is meant for this machine.
 
-    The first is that its SERVER line has the key of ``server.pem``, or that there is no key to
-    compare. The second is that the line has this machine's host ID, or ``ANY`` and its host name.
+    The first is that its SERVER line has the public key of the ``server.pem`` beside the file. This
+    sign is also True if the line has no ``KEY`` or there is no ``server.pem``.
+
+    The second is that the line has this machine's host ID. For the host ID ``ANY``, the line's host
+    name must be this machine's.
     """
     hostids = own_hostids(file)
     lines = [each for each in file.servers if is_hostid_of(each.hostid, hostids)]

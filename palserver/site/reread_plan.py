@@ -40,7 +40,8 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
     """Read the settings and files of a running server again, without putting them in force.
 
     ``running`` is what is in force now, and ``read`` reads the files for given settings. ``flags``
-    are those of ``palserver check``, which replace the server's own. Blocks. Raises ConfigError.
+    are command-line arguments that the administrator has given to ``palserver check``; they
+    override the server's own. Blocks. Raises ConfigError.
     """
     now = running.settings
     with fitting_errors(now):

@@ -26,7 +26,10 @@ NAME = "served.json"
 VERSION = 1
 
 WARNED_S = 24 * HOUR_S
-"""How long a warning about the clients stands. The server cannot see whether they were changed."""
+"""How long a server warns that clients must be changed, for example after it got a new name.
+
+The warning ends by time, since the server cannot see whether the clients were changed.
+"""
 
 UNCONFIRMED_LIMIT = 3
 
@@ -47,8 +50,12 @@ class ServedMemory:
     """Reads and writes ``served.json`` in a state folder. Calls block.
 
     Attributes:
-        last: What was served last; None in a new folder, or in a folder of 0.5.0.
-        unconfirmed: What was served before each change that is still warned of.
+        last: A summary of the files that the server last served. None in a new state folder, or in
+            one that release 0.5.0 has written.
+        unconfirmed: Summaries of still earlier files. When a server starts with changed files that
+            take seats away, it warns, and keeps the summary from before that change here. So the
+            warning outlasts a restart, until the files are corrected or ``reread --force`` confirms
+            them.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -65,11 +72,16 @@ class ServedMemory:
     def alerts(
         self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
     ) -> list[Alert]:
-        """Return warnings about what the present files have broken, compared with earlier files.
+        """Return warnings if a change of the server's files has cost seats or locked out clients.
 
-        ``served`` sums up the present files. ``change`` sums up the files that they have just
-        replaced, if `note` has not stored those yet. Every client can read the warnings, so they
-        name neither holders nor folders.
+        Every client can read the warnings, so they name neither holders nor folders.
+
+        Args:
+            change: A summary of the files that were just replaced. None if there are none, or if
+                `note` has stored it already.
+            served: A summary of the present files.
+            settings: The server's settings, whose folders are removed from the warnings.
+            wall_s: The present time, in seconds since 1970.
         """
         texts = [
             f"{without_folders(text, settings)} {CONFIRM}"
@@ -81,8 +93,9 @@ class ServedMemory:
     def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
         """Write to ``served.json`` what the server now serves, and how clients ``use`` it.
 
-        ``change`` sums up the files that were just replaced, if any. That summary stays in the file
-        for as long as comparing it with ``served`` gives a warning. A failed write is ignored.
+        ``change`` sums up the files that were just replaced, if any. When the replacement has
+        caused a warning, for example about lost seats, that summary is stored too, so that the
+        warning outlasts a restart. A failed write is ignored.
         """
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]

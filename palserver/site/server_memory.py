@@ -25,7 +25,7 @@ VERSION = 1
 
 DAY_S = 24 * HOUR_S
 FORGET_S = 400 * DAY_S
-"""A former server is forgotten when it has not been seen with these seats for this long."""
+"""How long a former server is remembered after it was last seen serving the same seats."""
 
 FORMER_LIMIT = 30
 OWN_LIMIT = 5
@@ -36,7 +36,8 @@ class Line(NamedTuple):
 
     Attributes:
         address: Its ``port@host``, in lower case.
-        machine: Its host ID and its key. Empty for the host ID ``ANY`` without a key.
+        machine: The host ID and the public key on the line, as one text. It is empty if the host ID
+            is ``ANY`` and the line has no ``KEY``.
     """
 
     address: str
@@ -52,16 +53,22 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerMemory:
-    """The SERVER lines of the last start or reread, and the former servers. A stored format.
+    """What a server remembers about its present partners and its former servers.
+
+    With this, it knows which servers to ask whether they still grant the same seats. The fields are
+    stored in ``servers.json`` in the state folder, so they must keep their names.
 
     Attributes:
-        lines: First the line of this server, then the lines of its partners.
-        former: The address of each former server, and when it was last known to have these seats.
-        only_as_triad: The former servers for which this server holds back only if their license
-            still names it. For them, having the same cluster id is not enough.
-        own_addresses: The addresses that this server has had, the present one last.
-        cluster: The cluster id of the state folder when the lines last changed.
-        term: The highest term that a former server has shown in that cluster.
+        lines: The SERVER lines at the last start or reread, with this server's own line first.
+        former: Maps the ``port@host`` of each former server to the time at which it was last known
+            to serve the same seats as this server.
+        only_as_triad: The addresses of former servers for which a narrower rule applies. Normally
+            this server holds back for a former server that has the same cluster id. For a server in
+            this list, it does so only while that server is in a triad whose license names this
+            server.
+        own_addresses: Each ``port@host`` that this server has had, the present one last.
+        cluster: The cluster id that this server had when its SERVER lines last changed.
+        term: The highest term that a former server with that cluster id has reported.
     """
 
     lines: Sequence[Line] = ()

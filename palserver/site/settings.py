@@ -1,7 +1,8 @@
 """The settings of ``palserver run``, and which of them a running server can change.
 
-A new setting needs a flag in ``cli.run.add_arguments``, and a member of the same name in
-`Settings`. That makes it a key of ``palserver.ini`` too. Add it to `REREAD` if it needs no restart.
+A new setting needs a command-line flag in ``cli.run.add_arguments``, and a field of the same name
+in `Settings`. It can then be set in ``palserver.ini`` too. Add it to `REREAD` if it needs no
+restart.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ DEFAULT_TTL_S = 120.0
 DEFAULT_WARN_DAYS = 30
 
 KEY_FILE = "server.pem"
-"""What ``init`` writes, and what a server looks for beside its license."""
+"""The name of the file with a server's private signing key.
+
+``palserver init`` writes it, and a server looks for it beside its license.
+"""
 
 REREAD = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
 """The settings that a reread puts in force; see `with_reread`. All others wait for a restart."""
@@ -29,10 +33,11 @@ class Origin(NamedTuple):
 
     Attributes:
         flags: The names of the settings that were given on the command line.
-        replaced_keys: The keys of the settings file that have no effect, since a flag gives another
-            value.
-        reload: Reads the settings file again, and returns the new settings. It takes further flags
-            that replace the original ones. Blocks, and raises ConfigError.
+        replaced_keys: The names of the settings in the settings file that have no effect, because
+            the command line gives them another value.
+        reload: A function that reads the settings file again, and returns the new settings. Its
+            argument is a list of further command-line arguments, which override the original ones.
+            It blocks, and raises ConfigError.
     """
 
     flags: Collection[str]
@@ -42,13 +47,13 @@ class Origin(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of a server: one member for each flag of ``palserver run``. Paths are absolute.
+    """The settings of a server: one field for each flag of ``palserver run``. Paths are absolute.
 
     Attributes:
         license: The file or folder of the first ``--license``.
         more_licenses: The values of all further ``--license`` flags.
-        overridden: The flags that were repeated although only the last one counts, each with a path
-            that is therefore ignored.
+        overridden: The paths that are ignored because their flag was given again, each with that
+            flag. For example, ``--options a.opt --options b.opt`` ignores ``a.opt``.
         with_etcd: Whether the server runs its own member of etcd. None if no setting says so;
             `choose_etcd` then decides by the license.
     """
@@ -99,7 +104,7 @@ class Settings:
 
     @property
     def remarks(self) -> list[str]:
-        """Return a warning for each key of the settings file that a flag makes ineffective.
+        """Return a warning for each line of the settings file that the command line overrides.
 
         ``state-dir`` is left out, since `state_dir_alerts` has a warning of its own for it.
         """
@@ -111,12 +116,19 @@ class Settings:
         ]
 
     def is_of_file(self, key: str) -> bool:
-        """Return whether the server has a settings file, and no flag replaces this key of it."""
+        """Return whether the setting named ``key``, such as ``listen``, is up to the settings file.
+
+        That is so if the server has a settings file, and the command line does not give the
+        setting.
+        """
         flags = self.origin.flags if self.origin else ()
         return bool(self.config) and key in KEYS and key.replace("-", "_") not in flags
 
     def values(self) -> dict[str, Any]:
-        """Return the value of each flag, under the name of its member."""
+        """Return all settings as a dictionary, such as ``{"ttl": 30.0, "state_dir": ...}``.
+
+        The entry ``license`` is a tuple with the paths of all ``--license`` flags.
+        """
         values = {each.name: getattr(self, each.name) for each in fields(self)}
         del values["more_licenses"], values["overridden"], values["origin"]
         return values | {"license": self.licenses, "with_etcd": bool(self.with_etcd)}
@@ -132,13 +144,14 @@ KEYS = tuple(
     for each in fields(Settings)
     if each.name not in {"config", "more_licenses", "overridden", "origin"}
 )
-"""The keys of the settings file."""
+"""The names of the settings that the settings file may contain, such as ``state-dir``."""
 
 
 def with_reread(running: Settings, wanted: Settings) -> Settings:
     """Return the settings that a running server has after a reread.
 
-    They are the ``running`` settings, with the ``wanted`` values of all that needs no restart.
+    Settings that can change without a restart get their values from ``wanted``, the newly read
+    settings. All others keep their values from ``running``.
     """
     names = [*REREAD]
     if wanted.server_key:  # without a restart, a server never stops signing its answers

@@ -1,7 +1,8 @@
 """Warn of settings that are valid, but do not do what the administrator must have meant.
 
 An example is ``state-dir = ~/state``, which makes a folder with the name ``~``. Such a value is
-neither refused nor corrected, since the site may have its seats in that very folder by now.
+neither refused nor corrected, since a server that has run with it has stored its seats in that very
+folder.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Ask another server for its status over HTTP. No certificate is checked, and no key is sent."""
+"""Ask another server for its status over HTTP.
+
+Its TLS certificate is not checked, and no access key is sent.
+"""
 
 from __future__ import annotations
 

@@ -46,8 +46,10 @@ class Certificate(NamedTuple):
     Times are in seconds since 1970.
 
     Attributes:
-        sides: Whether it may identify ``servers``, ``clients``, or both, by its extended key usage.
-        issuer: The name of the authority that has signed it, and the id of that authority's key.
+        sides: Which end of a TLS connection may use it: ``servers``, ``clients``, or both. This
+            comes from its X.509 extension "extended key usage".
+        issuer: The name of the authority that has signed it, and the id of that authority's public
+            key.
         has_intermediate: Whether that authority is an intermediate one, and the chain includes its
             certificate.
     """
@@ -129,13 +131,15 @@ def _find_extension(certificate: x509.Certificate, kind: type[Extension]) -> Ext
 def load_certificate(
     context: ssl.SSLContext, path: Path, key: Path | None
 ) -> list[x509.Certificate]:
-    """Give ``context`` the chain in ``path`` and its key, by default from the same file. Blocks.
+    """Load the certificate chain in ``path`` and its private key into ``context``. Blocks.
+
+    ``key`` is the file with the private key. If it is None, the key is read from ``path`` too.
 
     Returns:
-        The chain.
+        The certificates of the chain.
 
     Raises:
-        ConfigError: A file cannot be used, or the two do not belong together.
+        ConfigError: A file cannot be used, or the key does not belong to the certificate.
     """
     chain = read_chain(path)
     private = read_private_key(str(key or path), _FORMS)

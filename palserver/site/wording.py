@@ -1,7 +1,7 @@
 """Adapt warnings and errors to the way in which a server is set up.
 
-Messages name a setting by its flag, such as ``--listen``. An administrator who uses a settings file
-is told the key in that file instead.
+Messages name a setting by its command-line flag, such as ``--listen``. When the server has a
+settings file, they are reworded to name the setting as it is written there, such as ``listen``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _FLAG = re.compile(
 
 
 def name_keys(text: str, settings: Settings) -> str:
-    """Return a message with keys of the settings file in place of flags.
+    """Reword a message so that it names lines of the settings file instead of command-line flags.
 
     For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". The message
     is unchanged if the server has no settings file.
@@ -42,8 +42,9 @@ def name_keys(text: str, settings: Settings) -> str:
 def fitting_errors(settings: Settings) -> Iterator[None]:
     """Reword a PalError that leaves the block, and raise it again.
 
-    Flags in its text become keys of the settings file. If a permission was denied, the text also
-    gets the name of the account under which the server runs.
+    When the server has a settings file, a flag such as ``--listen`` in the text becomes "listen in
+    palserver.ini". If a permission was denied, the text also gets the name of the account under
+    which the server runs.
     """
     try:
         yield

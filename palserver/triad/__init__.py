@@ -20,8 +20,8 @@ its etcd lease, reads which servers run and who is master, and acts on that.
 
 Why two masters cannot both grant a seat:
 
-1. One server has the master key. It takes the key in a transaction that fails if the key or the
-   table has changed since its last read (`EtcdSession.elect`).
+1. One server has the master key. It takes that key in a transaction that fails if the key or the
+   seat table has changed since its last read (`EtcdSession.elect`).
 2. A client hears of a grant only after etcd has stored it (`serving.master`), and etcd stores it
    only if the writer still has the master key and knows the last write (`Replica._commit`). This is
    the *fence*. A master that was frozen or cut off may believe that it is still master, but its
@@ -43,7 +43,7 @@ tests/proof/real_triad runs this code under faults, also with single safeguards 
 Where to change what:
 
     the server        node (the `Node` of a triad), store (its `Store`, which polls etcd),
-                      configuration (flags and license), prefix (which folder in etcd)
+                      configuration (flags and license), prefix (its key prefix in etcd)
     who is master     election (who runs for master, and who gives way),
                       session (the etcd lease, the master key, when it is safe to take over),
                       roster (which servers run, and in which role),

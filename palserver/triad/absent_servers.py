@@ -3,8 +3,9 @@
 When a site grows from one server to three, the old server may still run alone, or be unable to
 reach etcd. The new servers must learn of that, or they would grant its seats a second time.
 
-The certificate of the answering server is not checked, since a forged answer could only cause a
-warning or delay the first election. Instead, the administrator is told which address has answered.
+The TLS certificate of the answering server is not checked, since a forged answer could only cause a
+warning or delay the first election. The warning names the address that has answered, so that the
+administrator can tell whether it is the right machine.
 """
 
 from __future__ import annotations
@@ -26,19 +27,21 @@ from palserver.site.status_request import ANSWER_S, NO_ANSWER, get, get_status
 
 
 class AbsentServers:
-    """What the servers that are absent from etcd have answered over HTTP.
+    """Asks the triad's servers that have not appeared in etcd for their status over HTTP.
 
-    Servers are named by `Presence.server`. `TriadNode` sets the first three attributes.
+    Such a server may still run as a single server, and grant the same seats as the triad. Servers
+    are named by their ids. `TriadNode` sets the first three attributes.
 
     Attributes:
-        lines: The SERVER lines, which have the addresses to ask.
-        features: The licensed features. If a SERVER line has no port, they tell its server from
-            another product's server on the default ports.
+        lines: The SERVER line of each server, which has the address to ask.
+        features: The licensed features. When a SERVER line has no port, all default ports are
+            tried, and an answer counts only if that server has one of these features.
         has_tls: Whether HTTPS is tried before HTTP.
         singles: The servers that ran as single servers when they were last asked.
-        with_table: The servers whose status has ever had a term, so that they may have granted
+        with_table: The servers whose status has shown a term above 0, so that they may have granted
             seats. They stay in this set when they stop answering, since they may be restarting.
-        answers: For each server in ``with_table``, who has given that answer, in words.
+        answers: For each server in ``with_table``, a text for warnings. It gives the URL that has
+            answered, and the name and release in the answer.
         has_asked: Whether `ask` has been completed at least once.
     """
 

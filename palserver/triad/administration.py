@@ -80,7 +80,8 @@ class TriadAdministration(Administration):
     async def follow_keys(self) -> None:
         """Restart this machine's etcd member whenever a reread changes the servers' public keys.
 
-        etcd reads the keys that it trusts only at its start. This runs until it is cancelled.
+        etcd's certificates are derived from those public keys, and etcd reads the certificates that
+        it trusts only at its start. This runs until it is cancelled.
         """
         if self._member and self._node.files.etcd_keys:
             await follow_keys(
@@ -111,13 +112,16 @@ class TriadAdministration(Administration):
         return {"events": events, "missing": [*missing, *self._lost_events(since_us, first_us)]}
 
     def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
-        """Yield a warning for each former master whose recorded events are missing from a report.
+        """Yield a warning for each former master whose events ``palserver events`` cannot show.
 
-        The report begins at the time ``since_us``. A master's events count as missing if no running
-        server has that master's usage history file, since its state folder is then probably gone.
+        When a machine is replaced, the events in its state folder are lost. The sign is that no
+        running server has the usage history file that the master had.
 
-        ``first_us`` has the time of each server's oldest event, by server name. A server that still
-        has events from its time as master gets no warning.
+        Args:
+            since_us: The start of the requested period, in microseconds since 1970. A master that
+                stopped before then gets no warning.
+            first_us: The time of each server's oldest event, by server name. A server that still
+                has events from its time as master gets no warning.
         """
         roster = self._node.store.roster
         lost = dict[str, float]()
@@ -137,7 +141,8 @@ class TriadAdministration(Administration):
     ) -> Mapping[str, object]:
         """Add the usage history of the other two servers to this server's result ``own``.
 
-        A server that answers sends its history. For any other server, the copy in etcd is used.
+        The administrator's ``palserver report`` must cover all three servers. A server that answers
+        sends its history. For any other server, the copy of its history in etcd is used.
         """
         node = self._node
         answers = {node.name: await node.by_user.describe()}

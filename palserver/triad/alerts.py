@@ -11,7 +11,7 @@ from palserver.triad.lineage import TableMeta
 from palserver.triad.roster import Roster
 
 SHOWN_S = 24 * HOUR_S
-"""How long a warning about a past event stays."""
+"""How long the status keeps warning of a past incident, such as a loss of data in etcd."""
 
 _JOIN = "Start it with the license for three and its old state folder."
 
@@ -31,9 +31,9 @@ def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[st
 def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
     """Return why a new triad elects no master yet; empty if it waits for no server.
 
-    A new triad waits for an absent server whose status reply has shown that it granted seats
-    before. The text names that server, and the URL from which the reply came. ``names`` has the
-    ``port@host`` of each server id.
+    When a site grows from one server to three, the new triad waits for the old server to join, so
+    that its held seats are not granted twice. The text names that server, and the URL at which it
+    has answered. ``names`` has the ``port@host`` of each server id.
     """
     if not roster.awaited:
         return ""

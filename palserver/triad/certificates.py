@@ -1,6 +1,7 @@
-"""Make the certificates for etcd's members, and the authority that signs them.
+"""Make the TLS certificates for etcd's members, and the certificate authority that signs them.
 
-The authority is for etcd alone: whoever has a certificate from it can change the seat table.
+That authority must sign nothing else, since whoever has a certificate from it can connect to etcd
+and change the seat table.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ Key = ec.EllipticCurvePrivateKey
 def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
     """Write the certificate files for etcd that ``folder`` lacks, and yield each new path.
 
-    These are the authority with its key, and one file for each member. Raises OSError or
-    ValueError.
+    These are the certificate authority's certificate and private key, and one file for each of the
+    etcd ``members``. Raises OSError or ValueError.
     """
     make_private_directory(folder)
     if not (folder / CA_FILE).exists():

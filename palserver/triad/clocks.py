@@ -1,8 +1,9 @@
 """The servers of a triad tell each other the time through etcd, so that a wrong clock is noticed.
 
-A time that is found in etcd may have been written long ago. So a server uses only a time that has
-appeared between two of its own reads, and each server writes its time again when another server
-starts. `ClockTrust` judges the times.
+A time that is found in etcd may have been written long ago, and would then look like a slow clock.
+So a server uses only a time that was written since its own previous read of etcd. When a server
+starts, the others write their times again, so that it gets fresh ones. `ClockTrust` compares the
+times.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ CLOCKS = LIVE + "clocks/"
 VERSION = 1
 
 PRECISION_S = 15.0
-"""How exact the exchanged times are, in seconds.
+"""The error, in seconds, that is tolerated in the clock times which the servers exchange.
 
-A time that may be older than this is ignored, and a clock that is set by more than this is
-published again at once.
+A server ignores another server's time if it may have been written longer ago than this. When its
+own clock jumps by more than this, it publishes its time again at once.
 """
 
 REPEAT_S = 300.0
@@ -35,8 +36,9 @@ class Clocks:
     Servers of release 0.2 do not publish their clocks.
 
     Attributes:
-        own: This server's clock, which `TriadNode` keeps current; None until it has set it.
-        seen: The clock of each server, while it is present.
+        own: The reading of this server's clock that is to be published. `TriadNode` keeps it
+            current; it is None until then.
+        seen: The clock reading of each running server, by server id.
     """
 
     def __init__(self, etcd: Etcd, session: EtcdSession) -> None:
@@ -73,8 +75,8 @@ class Clocks:
     async def tell(self, server: str) -> None:
         """Write this server's time to etcd, under its id ``server``, if that is due.
 
-        It is due when the clock was set, when another server has started, and every five minutes.
-        Raises EtcdError.
+        It is due when this machine's clock has jumped, when another server has started, and every
+        five minutes. Raises EtcdError.
         """
         own = self.own
         now = clock.elapsed_s()

@@ -14,13 +14,17 @@ CONDITIONS = LIVE + "conditions/"
 
 WARNINGS_LIMIT = 20
 TEXT_LIMIT = 1_000
-"""The most characters of a stored warning. Each server reads all of them at each poll of etcd."""
+"""The most characters of a warning that a server stores in etcd for the other servers.
+
+The limit keeps polls small, since each server reads all these warnings at each poll of etcd.
+"""
 
 
 async def tell_condition(store: EtcdStore, own: Condition) -> None:
     """Store this server's health and warnings in etcd, unless they are already there.
 
-    The key vanishes when the server stops. Failures are ignored, and the next call tries again.
+    They vanish from etcd when the server stops. Failures are ignored, and the next call tries
+    again.
     """
     session = store.session
     key = CONDITIONS + store.own.server
@@ -39,7 +43,7 @@ async def tell_condition(store: EtcdStore, own: Condition) -> None:
 def heard_conditions(store: EtcdStore) -> dict[str, Condition]:
     """Return the health and warnings that each other running server has stored in etcd.
 
-    The keys of the result are ``port@host``. It is empty while this server has no quorum.
+    The result is indexed by ``port@host``. It is empty while this server has no quorum.
     """
     heard = {}
     for peer in store.roster.peers if store.view().quorum else ():

@@ -83,8 +83,9 @@ def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
 def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
     """Return the ttl that this server reports when the three servers compare their settings.
 
-    It is the ttl of the settings, or else the default ttl of release 0.2. The present default can
-    differ from that, and would cause a false warning while old and new releases run together.
+    If the administrator has set a ttl, that is the result. Otherwise it is the default ttl of
+    release 0.2, even if this server uses another default. During an upgrade, old and new servers
+    would otherwise warn that their settings differ.
     """
     default_s = math.ceil(timing.smallest_ttl_s(lease_s(license_file) + 3.5))
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
@@ -93,8 +94,9 @@ def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
 def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
     """Return what this server tells the other two about itself and its SERVER lines.
 
-    Each line gets an id from its port and host ID, such as ``27000@0a1b2c3d4e5f``. If host IDs
-    repeat, the host names are used instead.
+    Each server gets an id from the port and host ID of its SERVER line, such as
+    ``27000@0a1b2c3d4e5f``. If two lines have the same host ID, all ids use host names instead.
+    ``name`` is this server's ``port@host``, and ``digests`` are the hashes of its files.
     """
     lines = files.license.servers
     # Administrators spell a host in several ways, so the host ID is the better name.
@@ -167,10 +169,11 @@ def _renewable(current: ssl.SSLContext) -> RenewableContext:
 
 
 def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
-    """Return the public keys of the SERVER lines, from which etcd's certificates are derived.
+    """Return the public keys of the SERVER lines, from which etcd's TLS certificates are derived.
 
-    The result is empty if no certificates are derived: a line has no key, or the site uses
-    certificate files. Raises ConfigError if this server lacks its private key.
+    The result is empty when no certificates are derived: a SERVER line has no ``KEY``, or the
+    administrator has provided certificate files. Raises ConfigError if certificates are to be
+    derived, but this server lacks the private key for its SERVER line.
     """
     is_named = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
     keys = tuple(each.key or "" for each in files.license.servers)
@@ -189,9 +192,10 @@ def _find_keys(settings: Settings, files: Files) -> tuple[str, ...]:
 
 
 def derive_credentials(files: Files, own: Member) -> Credentials | None:
-    """Derive the certificates of this machine's etcd member ``own`` from the server keys.
+    """Return the TLS certificates and private key for this machine's etcd member ``own``.
 
-    Returns None if the triad uses certificate files instead.
+    They are derived from the server's signing key and the public keys on the SERVER lines. Returns
+    None if the triad uses certificate files instead.
     """
     if files.signer and files.etcd_keys:
         return derive(files.signer.key, own.host, files.etcd_keys)
@@ -224,9 +228,10 @@ def _usual_files(settings: Settings, files: Files) -> tuple[Path, Path]:
 
 
 def member_certificates(settings: Settings, files: Files) -> tuple[Path, Path, Path]:
-    """Return the paths of the CA file, certificate and key for the etcd that the server starts.
+    """Return the paths of the TLS files for the etcd member that this server starts.
 
-    Raises ConfigError if a file is missing.
+    They are the certificate authority's file, the member's certificate, and its private key. Raises
+    ConfigError if one of the first two is missing.
     """
     usual_ca, usual_cert = _usual_files(settings, files)
     ca = settings.etcd_ca or usual_ca
@@ -284,7 +289,8 @@ def new_client(settings: Settings, files: Files) -> Etcd:
 def list_vendors(files: Files) -> list[str]:
     """Return the vendor names of all license files.
 
-    The first name is the one that a new triad gives to its folder in etcd.
+    The order matters: a new triad makes its key prefix in etcd from the first name, such as
+    ``/palserver/acme/``.
     """
     first = min(line.vendor for line in (files.sources.main or files.license_of_0_3).features)
     others = {line.vendor for each in files.sources.licenses for line in each.features}
@@ -303,10 +309,11 @@ def find_certificates(license_file: LicenseFile) -> Path:
 
 
 def _certificates(settings: Settings, files: Files) -> tuple[Path | None, Path | None, Path | None]:
-    """Return the paths of the CA file, certificate and key with which the server reaches etcd.
+    """Return the paths of the TLS files with which the server connects to etcd.
 
-    They come from the settings, or else are the files of ``palserver etcd-certificates`` beside the
-    license.
+    They are the certificate authority's file, the server's certificate, and its private key. They
+    come from the settings, or else are the files that ``palserver etcd-certificates`` has made, if
+    those are beside the license.
     """
     if settings.with_etcd:
         return member_certificates(settings, files)

@@ -23,7 +23,7 @@ from palserver.triad.roster import Roster
 from palserver.triad.session import EtcdSession
 
 PRIMARY_FIRST_S = 3.0
-"""How long the secondary holds back, so that the primary wins an election if it can."""
+"""How long the secondary waits before it runs for master, so that the primary can win first."""
 
 THIRD_FIRST_S = 5.0
 """How long two servers delay a new triad's first election for the third server.
@@ -40,11 +40,11 @@ class Election:
 
     Attributes:
         roster: Which servers were running, and who was master, at the last poll.
-        table_watch: Keeps ``replica`` current on a standby. It holds the replica's lock, so it must
-            be stopped before this server writes.
+        table_watch: The background task that keeps ``replica`` current on a standby. It locks the
+            replica, so it must be stopped before this server writes as master.
         wake: Makes the server poll etcd now.
-        fence: The condition under which etcd accepts the writes of this server's term: that the
-            master key is still the key that this server has taken. None while it is not master.
+        fence: The condition that this server attaches to its writes as master. It makes etcd refuse
+            them once the server has lost the master key. None while it is not master.
         valid_until: Until when this server's etcd lease surely lasts, by `clock.elapsed_s`. After
             that, ``roster`` may be outdated and another server may be master.
     """
@@ -79,9 +79,9 @@ class Election:
     def is_master(self) -> bool:
         """Whether this server may grant and renew seats now.
 
-        The end of its etcd lease is checked at each call, and not by a timer. A process that was
-        frozen can find a client's renewal before it polls etcd again. It must not confirm that
-        renewal: a new master may have freed the seat meanwhile.
+        Each call compares the clock with the end of this server's etcd lease. A timer would be too
+        late when the process was frozen: on waking, it may handle a client's renewal first. It must
+        not confirm that renewal, since a new master may have freed the seat meanwhile.
         """
         return self.fence is not None and clock.elapsed_s() < self.valid_until
 
@@ -100,7 +100,7 @@ class Election:
         return self._awaited_term
 
     def end_term(self) -> None:
-        """Stop serving and writing at once. The master key stays until it is released or lost."""
+        """Stop acting as master at once, without deleting the master key in etcd."""
         self.fence = None
 
     def close(self) -> None:
@@ -110,10 +110,11 @@ class Election:
             self._repair.cancel()
 
     def update_term(self, roster: Roster) -> None:
-        """Store the ``roster`` that was just read from etcd, and stop being master if necessary.
+        """Take note of the latest read of etcd, and stop being master if that is necessary.
 
-        A master stops, for example, if it has lost the master key or the quorum. ``valid_until`` is
-        set to the time until which this server's etcd lease now lasts.
+        ``roster`` says which servers run and who has the master key. A master stops, for example,
+        when it has lost the master key or the quorum. ``valid_until`` is set to the time until
+        which this server's etcd lease now lasts.
         """
         self.roster = roster
         self.valid_until = self.session.valid_until
@@ -170,8 +171,8 @@ class Election:
     def _is_candidate(self) -> bool:
         """Whether this server may try to take the master key now.
 
-        It needs the key in order to serve, or to write its local copy back to an etcd that has lost
-        seats.
+        It needs the master key in order to serve, or to write its local copy back to an etcd that
+        has lost seats.
         """
         roster = self.roster
         session = self.session
@@ -217,12 +218,12 @@ class Election:
     def _may_start_empty(self, waited_s: float) -> bool:
         """Return whether a new triad may elect its first master, with an empty seat table.
 
-        A site that grows from one server to three has held seats on the old server. If the two new
-        servers began without it, they would grant those seats a second time.
+        When a site grows from one server to three, programs still hold seats from the old server.
+        If the two new servers began without it, they would grant those seats a second time.
 
-        So the result is False while a server whose status has shown earlier grants has not joined.
-        If nothing is known of an absent server, it is first asked for its status, and gets a few
-        seconds to join. ``waited_s`` is how long this server has waited so far.
+        So the result is False while a server is missing that is known to have granted seats. Any
+        other missing server is first asked for its status, and gets 5 s to join. ``waited_s`` is
+        how long this server has waited so far.
         """
         roster = self.roster
         absent_servers = self.absent_servers

@@ -30,19 +30,19 @@ __all__ = [
 ]
 
 PAGE_KEYS = (1_000, 2_000, 4_000)
-"""How many keys the first, the second and each later request gets when a folder is read.
+"""How many etcd keys the first, the second and each later request of a long read fetches.
 
-The pages grow, because etcd walks over all remaining keys for each page.
+The numbers grow to keep the requests few, because etcd walks over all remaining keys each time.
 """
 
 PAGE_LIMIT_S = 30.0
 RETRY_S = 0.05
 
 NESTED_OPERATIONS = 64
-"""The size of the inner transactions into which a large transaction is split.
+"""How many operations go into each inner transaction when a large etcd transaction is split.
 
-etcd allows 128 operations, and counts those of an inner transaction together with those of the
-outer one.
+etcd refuses a transaction with more than 128 operations, but an operation may itself be a
+transaction. 64 inner transactions of 64 operations each are within that limit.
 """
 
 # Status codes of gRPC.
@@ -70,14 +70,15 @@ class Entry(NamedTuple):
 
 
 class Etcd:
-    """A client for the keys below ``prefix`` in one etcd cluster.
+    """A client for one etcd cluster, which uses only the etcd keys that begin with ``prefix``.
 
     `get`, `put`, `created_at` and `equals` only build the parts of a transaction, and `transact`
     sends them. ``user`` is the name and the password with which to log in to etcd.
 
     Attributes:
-        prefix: The common beginning of all keys. While it is None, no key can be used.
-        url: The member that answered last.
+        prefix: The text that is put before each key, such as ``/palserver/acme/``. It is None until
+            the triad's prefix has been found, and any use of a key then raises EtcdError.
+        url: The URL of the etcd member that answered last.
         timeout_s: How long a request is retried before it fails.
     """
 
@@ -107,13 +108,13 @@ class Etcd:
         await self.gateway.close()
 
     def use(self, urls: Sequence[str]) -> None:
-        """Send further requests to the members at these URLs."""
+        """Send further requests to the etcd members at these URLs."""
         self.urls = tuple(urls)
         if self.url not in self.urls:
             self.url = self.urls[0]
 
     def below(self, prefix: str) -> Etcd:
-        """Return a client for the keys below another ``prefix``, which shares these connections."""
+        """Return a client that uses the same connections to etcd, but another key ``prefix``."""
         other = copy.copy(self)
         other.prefix = prefix
         return other
@@ -127,9 +128,9 @@ class Etcd:
         return self.prefix.encode()
 
     def keys(self, key: str) -> Json:
-        """Return the part of a request that selects one key, or all keys of a folder.
+        """Return the part of a request that selects one etcd key, or all keys with a prefix.
 
-        ``key`` is a folder if it is empty or ends with a slash.
+        If ``key`` is empty or ends with a slash, it selects all keys that begin with it.
         """
         whole = self._prefix + key.encode()
         if whole.endswith(b"/"):
@@ -137,14 +138,17 @@ class Etcd:
         return {"key": _text(whole)}
 
     def get(self, key: str) -> Json:
-        """Return the operation for `transact` that reads a key or a folder."""
+        """Return the operation for `transact` that reads an etcd key.
+
+        If ``key`` ends with a slash, the operation reads all keys that begin with it.
+        """
         return {"request_range": self.keys(key)}
 
     def put(self, key: str, value: bytes | None, lease: int = 0) -> Json:
-        """Return the operation for `transact` that writes a key.
+        """Return the operation for `transact` that writes or deletes an etcd key.
 
-        A ``value`` of None deletes the key or folder. With a ``lease``, the key vanishes when that
-        etcd lease ends.
+        A ``value`` of None deletes the key; if ``key`` ends with a slash, it deletes all keys that
+        begin with it. ``lease`` is the id of an etcd lease, at whose end etcd deletes the key.
         """
         request = self.keys(key)
         if value is None:
@@ -155,14 +159,17 @@ class Etcd:
         return {"request_put": request}
 
     def created_at(self, key: str, revision: int) -> Json:
-        """Return the condition for `transact` that a key was created at this revision.
+        """Return the condition for `transact` that an etcd key was created at this revision.
 
         With the revision 0, the condition is that the key does not exist.
         """
         return {**self.keys(key), "target": "CREATE", "create_revision": str(revision)}
 
     def equals(self, key: str, value: bytes | None) -> Json:
-        """Return the condition for `transact` that a key has this value, or for None is absent."""
+        """Return the condition for `transact` that an etcd key has this ``value``.
+
+        If ``value`` is None, the condition is that the key does not exist.
+        """
         if value is None:
             return self.created_at(key, 0)
         return {**self.keys(key), "target": "VALUE", "value": _text(value)}
@@ -201,9 +208,10 @@ class Etcd:
         return await self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
 
     async def read(self, *ranges: Json) -> Json:
-        """Read several keys or folders, all as of the same moment, and return etcd's answer.
+        """Read several etcd keys or ranges of keys, all as of one moment, and return the answer.
 
-        Each of ``ranges`` is a result of `keys`. `entries` takes the keys from the answer.
+        Each of ``ranges`` is a result of the method `keys`. Pass the answer to the method `entries`
+        to get the keys and values.
         """
         try:
             return await self.transact([{"request_range": each} for each in ranges])
@@ -219,7 +227,7 @@ class Etcd:
     async def pages(
         self, folder: str, sizes: Sequence[int] = PAGE_KEYS, *, keys_only: bool = False
     ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
-        """Read all keys of a folder in etcd, one page at a time, as of a single revision.
+        """Read all etcd keys with the prefix ``folder``, one page at a time, as of one revision.
 
         Yields that revision and the entries of each page. ``sizes`` has the number of keys for the
         first page, the second and so on; its last number repeats. ``keys_only`` leaves out the
@@ -238,11 +246,11 @@ class Etcd:
                 request["key"] = _text(b64decode(answer["kvs"][-1]["key"]) + b"\0")
 
     async def watch(self, folder: str, after: int) -> AsyncGenerator[list[Entry], None]:
-        """Yield the keys of a folder that change after the revision ``after``, as they change.
+        """Yield the changes to etcd keys with the prefix ``folder``, as they happen.
 
-        The changes of one transaction come together. A deleted key has ``created`` 0. A frozen
-        member sends nothing and no error, so the caller must notice by other means that it is
-        behind.
+        It begins after the revision ``after``. The changes of one transaction come together. A
+        deleted key is an `Entry` whose ``created`` is 0. When the etcd member freezes, this yields
+        nothing and raises nothing, so the caller must notice by other means that it misses changes.
         """
         body = {"create_request": {**self.keys(folder), "start_revision": after + 1}}
         request = self._request(self.url, "watch", body, self.timeout_s)
@@ -299,7 +307,7 @@ class Etcd:
     async def ask(
         self, url: str, path: str, body: Json, timeout_s: float = PAGE_LIMIT_S
     ) -> Json | EtcdError:
-        """Send a request to the member at ``url`` alone, once. An error is returned, not raised."""
+        """Send a request once, to the etcd member at ``url``; return its answer or the error."""
         try:
             if self._user and url not in self._tokens:
                 # One at a time, and to its end: a password costs etcd much CPU time.
@@ -339,20 +347,21 @@ def revision_of(answer: Json) -> int:
 
 
 def cluster_of(answer: Json) -> str:
-    """Return etcd's id for the cluster of the answering member."""
+    """Return the id of the etcd cluster from which an ``answer`` has come."""
     return str(answer["header"].get("cluster_id", ""))
 
 
 def raft_term_of(answer: Json) -> int:
-    """Return the number of etcd's latest leader election that the answering member knew of."""
+    """Return etcd's Raft term from an ``answer``: a number that rises with each new etcd leader."""
     return int(answer["header"].get("raft_term", 0))
 
 
 def _is_final(error: EtcdError) -> bool:
     """Return whether every member of etcd would give this error, so that a retry is useless.
 
-    The error code usually decides. The exception is the refusal of a new member that cannot vote
-    yet (a learner): it has such a code, but another member would accept the request.
+    The error code usually decides. The exception is a *learner*, a new etcd member that is still
+    catching up. It refuses requests with a code that is otherwise final, although another member
+    would accept them.
     """
     return error.is_out_of_space or (error.code in _FINAL and "for learner" not in str(error))
 

@@ -62,7 +62,7 @@ class Gateway:
         self._stream_pools: set[httpx.AsyncHTTPTransport] = set()
 
     async def post(self, request: MemberRequest) -> Json:
-        """Send one request to one member, and return its answer."""
+        """Send one request to one etcd member, and return its answer."""
         return await self._wait_for(self._detach(self._post(request)), request.timeout_s)
 
     async def stream(self, request: MemberRequest) -> AsyncGenerator[Json, None]:

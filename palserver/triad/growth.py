@@ -33,7 +33,8 @@ def open_copy(folder: Path) -> LocalCopy:
 def _has_content(path: Path) -> bool:
     """Whether a file exists and is not empty.
 
-    ``sqlite3 FILE .backup`` creates an empty FILE if there was none, which must not count.
+    A backup script can leave an empty database file behind: ``sqlite3 FILE .backup`` creates FILE
+    if it is missing. Such a file must not be taken for a seat table.
     """
     return path.exists() and path.stat().st_size > 0
 
@@ -41,8 +42,8 @@ def _has_content(path: Path) -> bool:
 def grow(folder: Path) -> None:
     """Move the seats of a former single server, if there was one, into the triad's local copy.
 
-    The server then finds that etcd lacks these seats, and writes them to etcd before anybody
-    serves.
+    ``folder`` is the state folder. When the server later connects to etcd, it finds that etcd lacks
+    these seats, and writes them there before any server grants a seat.
     """
     path = folder / seat_file.NAME
     mark_path = folder / seat_file.MARK_NAME
@@ -63,7 +64,11 @@ def grow(folder: Path) -> None:
 
 
 def shrink(folder: Path) -> None:
-    """Move the seats from the triad's local copy, if there is one, into a single server's file."""
+    """When a server of a triad becomes a single server, carry its held seats over.
+
+    The seats move from ``triad.db`` in the state ``folder`` into the single server's seat file.
+    Nothing happens if there is no ``triad.db``.
+    """
     if not _has_content(folder / FILE):
         return
     with (

@@ -28,7 +28,7 @@ _UNKNOWN_ISSUER = 20
 
 
 class Outcome(Enum):
-    """How a handshake with another member has ended."""
+    """The result of a TLS handshake that tests whether another etcd member trusts this server."""
 
     TRUSTED = auto()
     REFUSES = auto()  #: this server trusts the member, but the member does not trust this server

@@ -42,11 +42,13 @@ class Health:
     """What one server knows about the state of etcd.
 
     Attributes:
-        is_full: etcd has reached its quota of space, and refuses writes.
+        is_full: Whether etcd has reached its quota of space, and refuses writes.
         failure: Why the last poll of etcd failed; empty if it did not.
-        own_url: The URL of the member on this machine; empty if there is none.
-        recipe: What to do after the loss of two members. That depends on who runs etcd.
-        member_faults: Returns what is known to be wrong with a member that this server runs.
+        own_url: The URL of the etcd member on this machine; empty if there is none.
+        recipe: The advice to show for the case that two etcd members are lost for good. It depends
+            on whether palserver or the administrator runs etcd.
+        member_faults: A function that returns the known faults of the etcd process that this server
+            has started.
     """
 
     def __init__(self, etcd: Etcd) -> None:
@@ -123,7 +125,7 @@ class Health:
         return versions.advice(self._versions.values())
 
     async def _note_versions(self) -> None:
-        """Remember which version of etcd each member runs.
+        """Remember which version of etcd each etcd member runs, for warnings about versions.
 
         A member that is down keeps its last known version, since that version may be why it is
         down.
@@ -140,7 +142,8 @@ class Health:
     async def _ask_version(self, url: str) -> object:
         """Ask an etcd member that has no leader for its version; return "" if it does not answer.
 
-        This bypasses `Etcd`, whose requests have a header that makes such a member refuse.
+        The request goes straight to the HTTP gateway. The class `Etcd` would add a header that
+        tells a member to refuse the request while it has no leader.
         """
         with suppress(EtcdError):
             request = MemberRequest(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
@@ -195,8 +198,8 @@ class Health:
     async def _clean(self) -> None:
         """Free etcd's space: drop its old revisions, shrink its files, and end its alarm.
 
-        It does nothing if etcd also has the keys of another application, which may need its old
-        revisions.
+        It does nothing when another application also stores data in this etcd, since that
+        application may need the old revisions.
         """
         etcd = self._etcd
         # From the key "\0" to the end "\0" is etcd's way to select all keys.

@@ -1,6 +1,7 @@
-"""Collect the usage history of all servers of a triad for a report, also of lost servers.
+"""Collect the usage history of all three servers of a triad for ``palserver report``.
 
-A server that answers sends its own rows. For any other, the copy in etcd is read.
+A running server sends its own history. When a server is down or lost, the copy of its history in
+etcd is read instead.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from palserver.triad.history_copies import HistoryCopies, list_copies, read_copy
 
 
 class SharedHistory:
-    """One kind of usage history, by user or by host, as all servers of a triad have recorded it.
+    """Collects one kind of usage history, by user or by host, from all servers of a triad.
 
-    ``file`` is this server's own history, and ``name`` its ``port@host``.
+    ``file`` is this server's own history, and ``name`` is its ``port@host``.
 
     Attributes:
-        copies: The objects that copy this server's history to etcd. A former single server has a
-            second one, for its history from before the triad.
+        copies: The objects that copy this server's history to etcd. There is normally one. If the
+            server was a single server before, a second object copies its history from that time.
     """
 
     def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
@@ -50,10 +51,10 @@ class SharedHistory:
         return {"id": self._file.id, "first_day": first_day(self._file.path)}
 
     async def answer(self, since: str, until: str) -> dict[str, Any]:
-        """Return this server's history for a report that another server makes. Raises ConfigError.
+        """Return this server's usage history, when another server runs ``palserver report``.
 
-        The result has the file's ``id`` and ``first_day``, and the ``rows`` from ``since`` to
-        ``until``.
+        The result has the history file's ``id`` and ``first_day``, and its ``rows`` from the day
+        ``since`` to the day ``until``. Raises ConfigError.
         """
         described = await self.describe()
         path = self._file.path
@@ -63,18 +64,19 @@ class SharedHistory:
     async def complete(
         self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
     ) -> tuple[list[Row], dict[str, str]]:
-        """Collect the usage history of the other two servers for a report.
-
-        Returns two things. The first is the rows of those servers, from their answers or else from
-        their copies in etcd. The second maps the id of each history that is completely copied to
-        etcd to the name of its server.
+        """Collect the usage history of the other two servers for ``palserver report``.
 
         Args:
-            answers: The result of `answer` from each server that has answered, by its name. This
-                server's entry is the result of `describe`.
+            answers: What each running server has sent, by server name: the id of its history file
+                and its rows. This server's own entry has no rows.
             since: The first day of the report; empty for no limit.
             until: The last day of the report; empty for no limit.
-            oldest: The earliest day that is read from a copy in etcd.
+            oldest: The earliest day that is read from a history's copy in etcd.
+
+        Returns:
+            The rows of the other servers, and a mapping. If a server has not answered, its rows
+                come from the copy in etcd. The mapping has the server's name for the id of each
+                history that is completely copied to etcd.
         """
         rows = [Row._make(row) for each in answers.values() for row in each.get("rows", ())]
         found = {each["id"]: name for name, each in answers.items()}
@@ -95,11 +97,13 @@ class SharedHistory:
         return rows + copied, {history: name for history, name in copies.items() if name}
 
     async def _repeated_by_clones(self, counted: list[tuple[str, str]], until: str) -> list[Row]:
-        """Return rows that cancel the use which a report would otherwise count more than once.
+        """Return negative rows that cancel usage which a report would count more than once.
 
-        That happens if a single server's state folder was copied to several machines of the triad,
-        so that each has its history. ``counted`` has the id of each history in the report, with the
-        first day that the report takes from it.
+        When a site grows to three servers by copying the single server's state folder to each
+        machine, all three have the same old usage history.
+
+        ``counted`` has the id of each history in the report, with the first day that the report
+        takes from it. ``until`` is the report's last day.
         """
         path = self._past.path
         clones = defaultdict(list)

@@ -1,12 +1,13 @@
-"""Derive the certificates for etcd from a server's own key and the keys in its license. No I/O.
+"""Derive etcd's TLS certificates from a server's signing key and the license. No I/O.
 
-Each server is the authority of its own member, and trusts the three keys of the SERVER lines. TLS
-wants each trusted key in a certificate, a *trust anchor*. A server cannot sign as the other two, so
-it signs all three anchors with its own key. That works because neither Go nor OpenSSL checks the
-signature of an anchor (RFC 5280, 6.1.1: only its name and its key count).
+Each server acts as the certificate authority of its own etcd member, and trusts the three public
+keys on the SERVER lines. TLS needs each trusted public key in the form of a certificate, a *trust
+anchor*. A server lacks the private keys of the other two, so it signs all three anchors with its
+own. That works because neither Go nor OpenSSL checks the signature of an anchor (RFC 5280, 6.1.1:
+only its name and its public key count).
 
-The same inputs give the same bytes, and no certificate ends. So there is nothing to keep or renew,
-and a wrong clock locks no server out.
+The same inputs give the same bytes, and no certificate expires. So there is nothing to keep or
+renew, and a wrong clock locks no server out.
 """
 
 from __future__ import annotations
@@ -45,10 +46,11 @@ class Credentials(NamedTuple):
 
 
 def derive(server_key: Ed25519PrivateKey, host: str, trusted: Iterable[str]) -> Credentials:
-    """Return the certificates and the key for the etcd member on ``host``.
+    """Return the TLS certificates and the TLS private key for the etcd member on ``host``.
 
-    They follow from the server's own ``server_key``, and from ``trusted``: the public keys of the
-    three SERVER lines, in hexadecimal digits.
+    They are computed from two inputs. ``server_key`` is the private key with which this server
+    signs its answers. ``trusted`` has the public keys of the three SERVER lines, in hexadecimal
+    digits.
     """
     # The member gets a key of its own, so that etcd never has the key that signs the answers.
     seed = HKDF(SHA256(), 32, None, b"palserver etcd member").derive(server_key.private_bytes_raw())

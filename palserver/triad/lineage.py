@@ -19,24 +19,24 @@ from palserver.store.seat_file import CLOCK_TERMS_LIMIT, RESTORED_TERMS, TERM_S
 
 SCHEMA = 1
 TABLE = "table/"
-"""The folder in etcd that has the seat table."""
+"""The prefix of the etcd keys that hold the seat table."""
 
 LAST_WRITE = TABLE + "mark"
 """The key in etcd with the `WriteId` of the last write to the table. Each write replaces it."""
 
 META = TABLE + "meta"
 SIZE = TABLE + "size"
-"""The key with the number of other rows that the last write of seats has changed.
+"""The etcd key that says how many other keys the master's last write of seats has changed.
 
-A standby can tell by it that etcd has reported only a part of a write. Release 0.2 does not write
-it.
+A standby compares this number with the changes that it has received, and so notices when etcd has
+reported only a part of a write. Release 0.2 does not write this key.
 """
 
 HISTORY_TERMS = 100
 """How many earlier terms, and how many earlier masters, a seat table remembers."""
 
 EARLIEST_S = 1_767_225_600.0
-"""The start of 2026: the founding time that is assumed for the table of a single server."""
+"""The start of 2026, which is assumed as a seat table's creation time if it records none."""
 
 
 class WriteId(NamedTuple):
@@ -46,9 +46,10 @@ class WriteId(NamedTuple):
         term: The number of the term in which it was written.
         writes: Its number within the term; 0 is the election itself.
         token: The election token of that term.
-        op: The number of the last licensing decision that the write contains.
-        is_repair: The write has brought back seats from a server's local copy, so standbys must
-            load the table again.
+        op: The serial number of the master's last decision, such as a grant, that this write
+            stores.
+        is_repair: Whether the write brings back seats that etcd had lost, from a server's local
+            copy. A standby that sees such a write loads the whole table again.
     """
 
     term: int = 0
@@ -71,13 +72,17 @@ class TableMeta:
     Attributes:
         cluster: The cluster id, by which clients tell this triad from another one.
         founded_s: When the cluster id was made. If two tables are merged, the older id stays.
-        history: The term and number of the last write of each earlier term, by election token.
-        forgotten: The highest term that was dropped from ``history``.
-        servers: The servers in the license of the last master; empty in a single server's table.
+        history: Where each earlier term has ended. It maps the term's election token to ``[term,
+            number of its last write]``.
+        forgotten: The highest term that was dropped from ``history``, which keeps only 100 terms.
+        servers: The ids of the servers in the last master's license. It is empty if the table comes
+            from a single server.
         repaired_s: When a server last brought back seats that etcd had lost.
         merged_s: When the table of a single server was last added to the table of a triad.
-        masters: For each server that has been master, by the id of its usage history: its name, and
-            until when it served; 0 for the latest master.
+        masters: The servers that have been master, so that a report can warn when the usage history
+            of one of them is missing. It maps the id of a server's history file to the server's
+            name and the time at which it stopped being master. That time is 0 for the latest
+            master.
     """
 
     schema: int = SCHEMA
@@ -120,8 +125,8 @@ class Lineage(NamedTuple):
     def contains(self, write_id: WriteId) -> bool:
         """Whether the seat table has the write with this id.
 
-        If term 4 has ended at its write 17, the table has write 17 of term 4, but not write 18. A
-        local copy with write 18 then shows that etcd has lost data.
+        This is how a server notices that etcd has lost data. For example, etcd's table says that
+        term 4 has ended with write 17, but the server's local copy has write 18 of term 4.
 
         A write from a term that is too old to be remembered counts as contained. Otherwise a server
         that was away for long would bring back seats that were returned since.
@@ -152,18 +157,22 @@ class Lineage(NamedTuple):
 
         Running clients ignore a master with a lower term than they have seen, and this table may be
         from a backup that lacks the latest terms. So the result is at least 1,000 above the table's
-        last term. It also grows with the age of the table, so that a second restore from the same
-        backup begins above the first.
+        last term. It also grows with the present time ``wall_s``. When the same backup is restored
+        a second time, the triad thus gets a higher term than the first time.
         """
         by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
         return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
 
     def elected(self, term: int, servers: list[str], wall_s: float, copied: TableMeta) -> Lineage:
-        """Return the `Lineage` that a candidate writes to etcd to begin the new ``term``.
+        """Return the `Lineage` that a server writes to etcd to become master of the new ``term``.
 
-        It has a new election token. ``servers`` are the ids of the candidate's SERVER lines.
-        ``copied`` describes the candidate's local copy of the seat table. If etcd has no cluster
-        id, it gets the id of that copy, so that clients recognize the triad and keep their seats.
+        Args:
+            term: The number of the new term, which gets a new election token.
+            servers: The ids of the three servers in this server's license.
+            wall_s: The present time.
+            copied: The facts about this server's local copy of the seat table. When etcd is new and
+                has no cluster id, it gets the cluster id of that copy, so that clients recognize
+                the triad and keep their seats.
         """
         terms = sorted(self._history().items(), key=lambda item: item[1])
         dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
@@ -185,8 +194,8 @@ class Lineage(NamedTuple):
     def served_by(self, history: str, name: str, wall_s: float) -> Lineage:
         """Return a new `Lineage` that records the server ``name`` as master from ``wall_s`` on.
 
-        ``history`` is the id of that server's usage history. Reports use this record to warn if the
-        history of a former master is missing.
+        ``history`` is the id of that server's usage history. With this record, ``palserver report``
+        can warn when the history of a former master is missing.
         """
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
         ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}

@@ -19,7 +19,7 @@ from palserver.triad.rows import Rows
 FILE = SEATS_FILE
 RETRY_S = 5.0
 UNSAVED_LIMIT = 500_000
-"""How many rows may wait in memory while the file cannot be written.
+"""How many changes to the seat table may wait in memory while ``triad.db`` cannot be written.
 
 Beyond that, the file is no longer updated until the server restarts.
 """
@@ -28,14 +28,15 @@ log = logging.getLogger("palserver")
 
 
 class LocalCopy:
-    """The rows of etcd's seat table in an SQLite file.
+    """A copy of the seat table's etcd keys and values (*rows*) in an SQLite file.
 
-    etcd has the originals. So a write is not flushed, and a write that fails only causes a warning.
-    Opening raises sqlite3.Error, OSError, or ValueError for the copy of a newer version.
+    The copy is needed only when etcd loses data. So writes do not wait for the disk, and a write
+    that fails only causes a warning. Opening raises sqlite3.Error or OSError, or ValueError if a
+    newer release has written the file.
 
     Attributes:
-        lineage: Which writes the copy has, including those that are not on disk yet.
-        problem: Why the last write failed; empty if it did not.
+        lineage: Which of the master's writes the copy has, including those not yet on disk.
+        problem: Why the last write to the file failed; empty if it did not.
     """
 
     def __init__(self, folder: Path) -> None:

@@ -14,9 +14,10 @@ from palclient.errors import ConfigError
 CA_FILE = "etcd-ca.pem"
 DEFAULT_PORT = 2379
 ELECTION_MS = 500
-"""etcd's election timeout: half of its default.
+"""How long etcd's members wait for their silent leader before they elect another.
 
-etcd then has a new leader before the master's etcd lease of 3 s ends.
+It is half of etcd's default. When etcd's leader fails, there is thus a new one before the master's
+etcd lease of 3 s ends, and the master can go on.
 """
 
 ELECTION_LIMIT_MS = 5_000
@@ -26,10 +27,12 @@ Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One of the three etcd processes. It serves clients on ``port``, and members on the next port.
+    """The address of one of a triad's three etcd processes.
 
-    ``key`` is the public key on its machine's SERVER line, if the triad derives its certificates
-    from these keys. Otherwise it is empty.
+    It serves etcd's clients on ``port``, and the other etcd members on ``port + 1``.
+
+    ``key`` is the public key on its machine's SERVER line, if the triad derives its TLS
+    certificates for etcd from those public keys. Otherwise it is empty.
     """
 
     name: str
@@ -43,9 +46,9 @@ class Member:
         return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
-        """Return the member's URL for clients, or with ``for_peers`` for the other members.
+        """Return this etcd member's URL for clients, or with ``for_peers`` for the other members.
 
-        A given ``host`` takes the place of the member's own.
+        If ``host`` is given, the URL has that host instead of the member's own.
         """
         host = host or self.host
         return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
@@ -73,19 +76,20 @@ def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
 def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Member]:
     """Return the etcd members that a running server must use after it has reread a new license.
 
-    ``known`` are the members in use so far, and ``named`` those of the new license. The result is
-    ``named``, except that a machine whose server key is in ``known`` keeps its old host name. Its
-    certificate is valid only for that name until it restarts.
+    ``known`` are the members in use so far, and ``named`` are the members of the new license. The
+    result is normally ``named``. But when the new license only renames a machine, so that its
+    public key is the same, the old host name is kept. That machine's TLS certificate is valid only
+    for the old name until it restarts.
     """
     keys = [each.key for each in known]
     return [known[keys.index(e.key)] if keys.count(e.key) == 1 else e for e in named]
 
 
 def listen_address(host: str) -> str:
-    """Return the IP address on which the member for ``host`` listens by default.
+    """Return the IP address on which the etcd member for ``host`` listens by default.
 
-    etcd cannot listen on a host name, so for a name other than localhost that is every IPv4
-    address.
+    An IP address is returned as it is, and ``localhost`` gives 127.0.0.1. Any other name gives
+    0.0.0.0, since etcd cannot listen on a host name.
     """
     try:
         return str(ipaddress.ip_address(host))
@@ -96,8 +100,9 @@ def listen_address(host: str) -> str:
 def election_ms(lease_s: int) -> int:
     """Return etcd's election timeout for a triad whose etcd leases last ``lease_s`` seconds.
 
-    It is 500 ms for 3 s, and 1,500 ms for 11 s. Sites with slow links choose a long etcd lease, and
-    etcd needs a timeout of ten round trips between its members.
+    That is how long etcd's members wait for their silent leader: 500 ms for an etcd lease of 3 s,
+    and 1,500 ms for 11 s. It grows with the etcd lease because a long etcd lease suggests a slow
+    network, and etcd needs a timeout of ten round trips between its members.
     """
     return min(ELECTION_LIMIT_MS, ELECTION_MS * max(1, lease_s // 3))
 
@@ -125,7 +130,7 @@ def configuration_of(
     joins: bool,
     timeout_ms: int = ELECTION_MS,
 ) -> Configuration:
-    """Return the settings of the member ``own``, under the names of etcd's configuration file.
+    """Return the settings of the etcd member ``own``, named as in etcd's configuration file.
 
     With ``joins``, the member enters a running cluster instead of founding a new one.
     """

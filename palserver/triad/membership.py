@@ -25,10 +25,11 @@ RETRY_S = 0.5
 async def replace_lost_member(
     etcd: Etcd, own: Member, members: Sequence[Member], say: Callable[[str], None]
 ) -> None:
-    """Remove the lost member from etcd's list, and add ``own`` in its place.
+    """When a machine is replaced, put its new etcd member ``own`` in place of the lost member.
 
-    It returns when the cluster waits for ``own`` to start, and can be repeated after an
-    interruption. ``say`` gets each step in words. Raises PalError.
+    ``members`` are the three etcd members that the license names. This returns when the etcd
+    cluster waits for ``own`` to start, and can be repeated after an interruption. ``say`` is called
+    with a message for each step. Raises PalError.
     """
     own_url = own.url(for_peers=True)
     staying = {each.url(for_peers=True) for each in members} - {own_url}

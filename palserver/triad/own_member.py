@@ -4,7 +4,8 @@ A member with data just starts. A member without data either *founds* the cluste
 other two, or *joins* their running cluster in the place of a lost member. It asks the others which
 is the case. If they do not answer, it starts as a founder, and checks later that this was right.
 
-etcd reads the certificates that it trusts only at its start, so new server keys need a restart.
+etcd reads the certificates that it trusts only at its start, so it is restarted when the public
+keys on the SERVER lines change.
 """
 
 from __future__ import annotations
@@ -51,23 +52,23 @@ from palserver.triad.membership import explain_lost_partners, replace_lost_membe
 ASK_S = 3.0
 POLL_S = 0.25
 WRONG_CLUSTER_CHECKS = 3
-"""How often in a row a new member must find that the other two have a cluster without it.
+"""How many checks in a row must show that a new etcd member has begun a cluster by mistake.
 
-The member has then begun a cluster of its own by mistake. Its data is deleted, and it joins their
-cluster.
+That happens when it starts without data while the other two members cannot be reached, although
+they already have a cluster. Its data is then deleted, and it joins their cluster.
 """
 
 STOP_S = 3.0
 """How long a stopping etcd gets to pass on its leadership. Killing it then loses no data."""
 
 SETTLED_S = 10.0
-"""After running this long, a member counts as started, and its warnings are cleared.
+"""How long the etcd process must run before the warnings about its earlier failures end.
 
-It is also the longest pause between two attempts to start it.
+It is also the longest pause between two attempts to start the process.
 """
 
 HANDSHAKE_S = 5.0
-"""The pause between two tests of whether the other members trust this one."""
+"""The pause between two tests of whether the other etcd members accept this one's certificate."""
 
 LOG_LIMIT_BYTES = 10 << 20
 TAIL_BYTES = 1 << 16
@@ -98,15 +99,15 @@ log = logging.getLogger("palserver")
 
 
 class OwnMember:
-    """The etcd process of this machine, with its files in the state folder.
+    """Runs this machine's etcd member as a child process, with its files in the state folder.
 
-    It keeps the list ``alerts`` filled with what is wrong with the process. Raises ConfigError if
-    etcd cannot run here.
+    It keeps the list ``alerts`` filled with warnings about the process. The constructor raises
+    ConfigError if the etcd program is missing or its ports are taken.
 
     Attributes:
-        members: All three members, with the server keys that this member trusts, or will trust
-            after a restart that is due.
-        trusted: The server keys with which the process was last started.
+        members: All three etcd members, each with the public key of its SERVER line.
+        trusted: The servers' public keys that the running process trusts. After a reread has
+            changed them in ``members``, this has the old ones until the process is restarted.
     """
 
     def __init__(self, settings: Settings, files: Files, alerts: list[Alert]) -> None:
@@ -145,9 +146,10 @@ class OwnMember:
         return [each.url() for each in self._peers]
 
     def admit(self, files: Files) -> None:
-        """Make this machine's etcd member trust the server keys in ``files``, and no others.
+        """Make this machine's etcd member trust only the public keys of the license in ``files``.
 
-        The etcd process is then restarted, since it reads the trusted keys only at its start.
+        These are the keys on the SERVER lines. The etcd process is then restarted, since it reads
+        what it trusts only at its start.
         """
         own, named = configuration.find_members(self._settings, files)
         self._own = replace(self._own, key=own.key)
@@ -186,8 +188,9 @@ class OwnMember:
     async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
         """Return a warning for each etcd member whose two partner machines have been replaced.
 
-        The list has an empty text for each member without that fault. The list is empty if this
-        machine's member has a quorum.
+        Such a member is alone in its old cluster, and can never reach a quorum again. The list has
+        an empty text for each member without that fault. Nothing is checked, and the list is empty,
+        if this machine's etcd member has a quorum.
         """
         members = self.members
         etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=tls)
@@ -226,7 +229,8 @@ class OwnMember:
     async def _run_once(self) -> str:
         """Start the etcd process, wait until it ends, and return why it has ended.
 
-        The result is empty if the process was stopped only to restart it with new server keys.
+        The result is empty if the process was stopped only to restart it after a reread has changed
+        the public keys on the SERVER lines.
         """
         await self._check_version()
         command = self._configure(joins=await self._prepare_join())
@@ -279,11 +283,11 @@ class OwnMember:
             versions.check_fit(own, running)
 
     async def _check_founding(self) -> None:
-        """Find out whether this member was right to start as one of the founders of a new cluster.
+        """Notice if this machine's etcd member has begun a new cluster by mistake.
 
-        If the other two already run a cluster without it, etcd would try for ever to reach a
-        quorum. This method then sets ``_has_wrong_cluster``, so that the member is stopped and
-        joins their cluster instead.
+        It begins a new cluster when it has no data and the other two members do not answer. If they
+        turn out to have a cluster without it, it would never reach a quorum. This method then sets
+        ``_has_wrong_cluster``, so that the process is stopped and joins their cluster instead.
         """
         if not self._founding_file.exists():
             return
@@ -312,11 +316,11 @@ class OwnMember:
         return next((each for each in listed if each["peerURLs"] == own_urls), {})
 
     async def _prepare_join(self) -> bool:
-        """Return whether this member must join a running cluster, and prepare that if so.
+        """Return whether this machine's etcd member must join a running cluster, and prepare that.
 
-        It must join if it has no usable data and the other two members have run without it. The
-        lost member is then replaced by this one in etcd's list of members, and any outdated data is
-        deleted.
+        It must join when it has no usable data and the other two members already have a cluster, as
+        after this machine has replaced a lost one. The lost member is then replaced by this one in
+        etcd's list of members, and any outdated data here is deleted.
         """
         has_data = any(self._data.glob("member/wal/*.wal")) and not self._has_wrong_cluster
         self._has_wrong_cluster = False

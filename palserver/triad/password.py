@@ -12,14 +12,17 @@ from palserver.triad.relay import Relay
 
 LOOK_S = 1.0
 RETRY_S = 30.0
-"""The pause before the password is sent again to a server that has not taken it, such as 0.2.0."""
+"""The pause before the console's password is sent again to a server that has not accepted it.
+
+For example, a server of release 0.2.0 does not know the command.
+"""
 
 
 async def spread_password(node: TriadNode, relay: Relay) -> None:
     """Send the console's password once to each other server that starts, until cancelled.
 
-    Each server keeps the password with the highest serial number, so an old password never replaces
-    a newer one.
+    That server may have been down when the password was changed. Each change has a serial number,
+    and a server keeps the password with the highest, so an old password never replaces a newer one.
     """
     due_at: dict[str, float] = {}
     while True:

@@ -109,7 +109,7 @@ class PrefixFinder:
         return best
 
     async def note(self, roster: Roster) -> None:
-        """Save the triad's etcd folder in ``prefix.json``, once a second server is seen in it."""
+        """Save the etcd key prefix in ``prefix.json``, once a second server is seen to use it."""
         if not roster.peers or roster.has_foreign_table:
             return
         self._has_met = True

@@ -1,9 +1,9 @@
 """Carry an administrator's command to the other servers through etcd.
 
-So the servers need no further port or secret. The asking server writes the key ``live/asked/NAME``,
-which the others find when they next poll etcd. The addressed server writes its answer in parts
-below ``answers/NAME/``, and then ``answers/NAME`` to say that it is complete. All these keys share
-an etcd lease of their own, and vanish with it.
+Going through etcd means that the servers need no further port or secret. The asking server writes
+the etcd key ``live/asked/NAME``, which the others find when they next poll etcd. The addressed
+server writes its answer in parts below ``answers/NAME/``, and then ``answers/NAME`` to say that it
+is complete. All these keys are attached to an etcd lease of 30 s, so that none is left behind.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ log = logging.getLogger("palserver")
 
 
 class Relay:
-    """Sends commands to other servers, and answers their commands by calling ``execute``."""
+    """Passes an administrator's commands between the servers of a triad, through etcd.
+
+    When a command arrives for this server, ``execute`` is called to run it.
+    """
 
     def __init__(self, store: EtcdStore, execute: Execute) -> None:
         self._store = store
@@ -42,7 +45,7 @@ class Relay:
 
     @property
     def is_answering(self) -> bool:
-        """Whether this server executes a command for another server, or its answer is unread."""
+        """Whether a command from another server is running here, or its answer is still unread."""
         return bool(self._answering) and self._store.view().quorum
 
     async def ask(
@@ -50,7 +53,8 @@ class Relay:
     ) -> dict[str, dict[str, Any]]:
         """Let these servers execute a command, and return the outcome from each that answers.
 
-        An outcome has the command's ``result`` or its ``error``. The keys are server ids.
+        The result maps each server's id to its outcome, which has the command's ``result`` or its
+        ``error``.
         """
         etcd = self._etcd
         outcomes = {}

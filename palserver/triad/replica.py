@@ -37,9 +37,9 @@ class Replica:
     EtcdError.
 
     Attributes:
-        stored: The table in memory. None until it is loaded, and whenever it may differ from etcd's
-            table, as after a write without an answer. While it is None, the server cannot become
-            master.
+        stored: The seat table in memory, or None while it must be loaded from etcd. That is so at
+            the start, and when it may differ from etcd's table, as after a write that etcd did not
+            answer. While it is None, the server cannot become master.
     """
 
     def __init__(self, etcd: Etcd, copy: LocalCopy, dead_s: float) -> None:
@@ -61,7 +61,7 @@ class Replica:
         return self._copy.lineage
 
     def apply(self, rows: Rows) -> None:
-        """Apply rows that etcd has stored to the table in memory and to the local copy.
+        """Apply changed keys and values from etcd to the table in memory and to the local copy.
 
         If that fails halfway, ``stored`` is left None, so that the table is loaded again.
         """
@@ -98,10 +98,12 @@ class Replica:
     async def _can_resume(self) -> bool:
         """Whether this replica can go on following etcd without loading the whole table again.
 
-        That needs a revision at which etcd had exactly the table that is in memory: either etcd's
-        present revision, or the last revision that this replica has seen. The table's last write is
-        compared at that revision, since a restored etcd uses the same revision again for other
-        writes. etcd may also have discarded the revision.
+        This is asked when the stream of changes from etcd was interrupted. The stream can go on
+        from a revision at which etcd had exactly the table that is in memory. Two revisions are
+        tried: etcd's present one, and the last one that this replica has seen.
+
+        The id of the table's last write must match at that revision. The revision number alone
+        proves nothing, since an etcd that was restored from a backup uses the same numbers again.
         """
         etcd = self._etcd
         for revision in (0, self._revision) if self.stored else ():
@@ -175,9 +177,10 @@ class Replica:
     def expect_repair(self, found: WriteId, token: str) -> None:
         """Remember the ``token`` of an election that only serves to write lost seats back to etcd.
 
-        The election is itself a write to etcd, which the local copy lacks. If the writing back is
-        interrupted, the next attempt recognizes that write by its token, and knows that it changed
-        no seat. The local copy can then still replace etcd's table, and need not be merged with it.
+        When etcd has lost data, a server takes the master key and overwrites etcd's seat table with
+        its local copy. If that is interrupted, the next attempt finds the election as a write that
+        the copy lacks. The remembered token shows that this write changed no seat, so that the
+        table may still be overwritten.
 
         ``found`` is etcd's last write before the election. Call this before the election is sent,
         since etcd may store the election even if no answer arrives.
@@ -188,15 +191,12 @@ class Replica:
     def _is_ahead_of(self, found: WriteId) -> bool:
         """Whether the local copy has all that etcd has, so that it can replace etcd's seat table.
 
-        ``found`` is etcd's last write. Replacing is better than merging: a merge would keep the
-        seats that were returned since etcd's snapshot, and borrowed seats would stay taken until
-        their end. That must not happen after an interruption either:
+        This is asked when etcd has lost data, as after a restore from a backup. ``found`` is etcd's
+        last write. If the answer is False, the two tables are merged instead. That is worse, since
+        seats that were returned after the backup can stay taken.
 
-        1. This server is elected to write its copy back. The election is itself a write to etcd.
-        2. The writing is interrupted.
-        3. The next attempt finds the write of step 1, which the copy lacks.
-
-        That write has changed no seat, so the copy still counts as ahead.
+        One kind of write may be missing from the copy: this server's own election in an earlier,
+        interrupted attempt to write the copy back. Such a write has changed no seat.
         """
         return self.lineage.contains(found) or found.token in self._repairs
 
@@ -207,8 +207,10 @@ class Replica:
         that the other lacks, the two are merged.
 
         Args:
-            found: etcd's last write before this server took the master key for this purpose.
-            lineage: What this server has stored in etcd when it took the key.
+            found: The last write to etcd's seat table before this server took the master key in
+                order to write the seats back.
+            lineage: The new term and the list of earlier terms, as this server stored them in etcd
+                when it took the master key.
             fence: The condition that this server still has the master key.
         """
         self.stored = None
@@ -243,9 +245,9 @@ class Replica:
         2. Its etcd lease ends. Another server becomes master, and grants the same seat.
         3. The old master wakes, and sends its write. Its master key is gone, so etcd refuses.
 
-        The second is that ``last`` is still the table's last write. It stops a late write of a
-        server that still has the key. `Etcd.call` may send a request twice, and a write that has
-        timed out may arrive in that server's next term. Either would overwrite newer rows.
+        The second is that ``last`` is still the table's last write. It stops a delayed write of a
+        server that still has the master key. `Etcd.call` may send a request twice, and a write that
+        has timed out may arrive in that server's next term. Either would overwrite newer rows.
         """
         etcd = self._etcd
         answer = await etcd.transact(
@@ -267,9 +269,11 @@ def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
     """Whether a standby can apply these ``changes`` from etcd, instead of loading the table again.
 
     ``lineage`` says which writes the standby has. etcd before 3.4.36 and 3.5.18 can fail to report
-    whole writes, or some of their rows. A standby that has missed a grant would, as master, grant
-    that seat again. So each write must be the very next one, and have as many rows as it says. A
-    write that brings back lost seats from a local copy always needs a new load.
+    whole writes, or some of their keys. A standby that has missed a grant would, as master, grant
+    that seat again. So each write must be the very next one, and must have as many keys as the
+    master has recorded for it.
+
+    The result is also False for a write that brings back seats which etcd had lost.
     """
     for _, entries in groupby(changes, attrgetter("changed")):
         rows = {each.key: each.value for each in entries}

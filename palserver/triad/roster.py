@@ -206,9 +206,10 @@ class Roster:
 
     @property
     def is_primary_ready(self) -> bool:
-        """Whether another server is the primary, runs, and has loaded the seat table.
+        """Whether the primary runs and has loaded the seat table; False on the primary itself.
 
-        That server's own license must make it the primary, too.
+        It is also False when the licenses disagree, so that the server which is the primary in this
+        server's license does not take itself for the primary.
         """
         primary = self.others.get(self.order[0])
         if primary is None or not primary.is_ready:

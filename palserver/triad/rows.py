@@ -191,7 +191,7 @@ def split_rows(rows: Rows) -> Iterator[Rows]:
 
 
 def changes_to_replace(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Rows:
-    """Return the writes that make etcd's rows (``stored``) equal to the local ``copy``."""
+    """Return the changes that make the seat table ``stored`` in etcd equal the local ``copy``."""
     keys = [key for key in {**stored, **copy} if key.startswith((HELD, DEAD))]
     return {key: copy.get(key) for key in keys if copy.get(key) != stored.get(key)}
 

@@ -1,8 +1,8 @@
 """A server's etcd lease, and the keys in etcd that vanish when that lease ends.
 
-One key tells the other servers that this server runs. The master also has the master key. This
-module also works out when a master that has lost that key has surely stopped serving. `Election`
-decides what to do with that knowledge.
+One etcd key tells the other servers that this server runs. On the master, the master key is a
+second one. This module also works out when a master that has lost the master key has surely stopped
+serving. `Election` decides what to do with that knowledge.
 """
 
 from __future__ import annotations
@@ -18,22 +18,31 @@ from palserver.triad.replica import lineage_of
 from palserver.triad.roster import Presence, Roster
 
 LIVE = "live/"
-"""The folder of etcd that each server polls. A change in it makes each server poll at once."""
+"""The prefix of the etcd keys that each server polls, such as the master key.
+
+When one of them changes, each server polls at once.
+"""
 
 SERVERS = LIVE + "servers/"
-"""The folder with the `Presence` of each running server. Each key ends with its etcd lease."""
+"""The prefix of the etcd keys in which the running servers describe themselves (`Presence`).
+
+etcd deletes a server's key when that server's etcd lease ends.
+"""
 
 JOINED = LIVE + "joined/"
-"""The folder with a permanent key for each server that has ever run in this triad."""
+"""The prefix of the etcd keys that record for good which servers have ever run in this triad."""
 
 MASTER = LIVE + "master"
 """The master key. It names the master, and vanishes when the master's etcd lease ends."""
 
 RELEASED = LIVE + "released"
-"""The key into which a master writes its election token to say that it has stopped serving."""
+"""The etcd key into which a master writes its election token when it has stopped serving."""
 
 LATE_RENEWAL = LIVE + "revived"
-"""The key that a master writes after renewing its etcd lease with perhaps under a second left."""
+"""The etcd key that a master writes when it has renewed its etcd lease in the last second.
+
+It tells the standbys, which may have seen the etcd lease about to end, that it goes on after all.
+"""
 
 
 class LastSecond(NamedTuple):
@@ -44,10 +53,11 @@ class LastSecond(NamedTuple):
 
     Attributes:
         token: The election token of that master.
-        late_renewal: The revision of the key `LATE_RENEWAL` before the standby asked. If that key
-            changes, the master has renewed its etcd lease after all, and the note is void.
-        asked_at: When the standby asked etcd.
-        ends_by: When that second is over, at the latest.
+        late_renewal: The revision at which the etcd key `LATE_RENEWAL` had last changed when the
+            note was made. A master writes that key when it renews in the last second, so a later
+            change makes this note invalid.
+        asked_at: When the standby asked etcd for the time left.
+        ends_by: The time by which the master's etcd lease has ended, unless it was renewed.
     """
 
     token: str = ""
@@ -59,12 +69,13 @@ class LastSecond(NamedTuple):
 class Renewal(NamedTuple):
     """A renewal of this server's etcd lease, which etcd has answered.
 
-    The server relies on the renewal only after a later read has shown that the answer did not come
-    from a deposed leader of etcd.
+    etcd's members elect a leader, which answers renewals. A leader that has been replaced without
+    knowing it still answers, but its answer extends nothing. So the server relies on a renewal only
+    after a later read has shown that etcd had no newer leader.
 
     Attributes:
-        sent_at: When its request was sent.
-        raft_term: The term of etcd's own leader election in which it was answered.
+        sent_at: When the request was sent.
+        raft_term: The Raft term in the answer: a number that rises with each new leader of etcd.
     """
 
     sent_at: float = LONG_AGO
@@ -78,10 +89,12 @@ class EtcdSession:
 
     Attributes:
         lease: The id of the etcd lease; 0 if the server has none.
-        lease_s: The length that etcd has granted, which is at least etcd's own minimum.
-        entries: The keys that `read` found last, at ``revision``.
+        lease_s: The length of the etcd lease. etcd may have granted more than was asked for.
+        entries: The etcd keys and values from the last `read`, which was at the revision
+            ``revision``.
         etcd_cluster: The id of the etcd cluster that has answered that read.
-        renewed_at: When the last renewal that `read` has confirmed was sent.
+        renewed_at: When the server sent the last renewal of its etcd lease that is known to have
+            taken effect.
         token: The election token of this server's last attempt to become master, won or not.
         has_twin: Whether another process runs with this server's SERVER line.
     """
@@ -122,9 +135,9 @@ class EtcdSession:
     def fence(self) -> Json:
         """Return a condition for a write to etcd: that the master key is as it was last read.
 
-        If the key was absent, it must still be absent. Otherwise it must have been created at the
-        same revision. So a write of a deposed master fails, even if the same server has since taken
-        the key again.
+        If the master key was absent, it must still be absent. Otherwise it must have been created
+        at the same revision. So a delayed write from an earlier term fails, even if the same server
+        has since become master again.
         """
         key = self.entries.get(MASTER)
         return self._etcd.created_at(MASTER, key.created if key else 0)
@@ -132,10 +145,12 @@ class EtcdSession:
     async def renew(self, lease_s: int, *, may_write: bool = True) -> None:
         """Keep this server's etcd lease alive, or take a new etcd lease if the old one has ended.
 
-        `valid_until` moves only when the next `read` has confirmed the renewal. A master that
-        renews in the last second of its etcd lease also writes a key, which tells the standbys that
-        it has not run out. That write is skipped if ``may_write`` is false, as when etcd is out of
-        space.
+        ``lease_s`` is the length to ask for. `valid_until` advances only when the next `read` has
+        confirmed the renewal.
+
+        When a master renews in the last second of its etcd lease, the standbys may expect the etcd
+        lease to end. So the master also writes the etcd key `LATE_RENEWAL`, to tell them that it
+        goes on. That write is skipped if ``may_write`` is false, as when etcd is out of space.
         """
         sent_at = clock.elapsed_s()
         answer = (
@@ -196,12 +211,12 @@ class EtcdSession:
         )
 
     async def announce(self, own: Presence) -> None:
-        """Write the key that tells the other servers that this one runs, unless it is up to date.
+        """Write the etcd key that tells the other servers that this one runs, if it is outdated.
 
-        If etcd has this server's key under another etcd lease, the key is at first taken to be left
-        from an earlier run, and is replaced. If such a key appears again, a second process uses the
-        same SERVER line. This process then sets ``has_twin`` and does not write, or the two would
-        replace each other's key for ever.
+        When that key exists but is attached to another etcd lease, it is normally left over from
+        this server's previous run, and is replaced. If that happens again after this process has
+        written the key, a second process is using the same SERVER line. This process then sets
+        ``has_twin`` and does not write, or the two would overwrite each other for ever.
         """
         key = SERVERS + own.server
         value = own.encode()
@@ -249,23 +264,24 @@ class EtcdSession:
         return self.entries[LATE_RENEWAL].changed if LATE_RENEWAL in self.entries else 0
 
     def is_vacant(self, token: str) -> bool:
-        """Whether the master with this election token has lost its key, and has surely stopped."""
+        """Whether the master key is gone, and the master with this election token has stopped."""
         return clock.elapsed_s() >= self.vacant_at(token)
 
     def vacant_at(self, token: str) -> float:
         """Return the time from which the master with this election token has surely stopped.
 
         The result is `NEVER` while the master key exists. It is not safe to take over as soon as
-        the key is gone:
+        the master key is gone:
 
         1. The master renews its etcd lease, and may serve until `valid_until`.
-        2. The key goes early: an administrator deletes it, or a leader of etcd that was stuck
-           revokes all etcd leases.
+        2. The master key vanishes early: an administrator deletes it, or a leader of etcd that was
+           stuck revokes all etcd leases.
         3. The master is cut off from etcd, does not learn of this, and goes on renewing seats.
 
-        So the length of a whole etcd lease must pass from the first read that found no key: with 3
-        s and such a read at 100.0, the result is 103.0. The wait is shorter after a crash, when the
-        etcd lease was seen to run out: if it had under a second left at 99.5, the result is 100.5.
+        So the length of a whole etcd lease must pass from the first read that found no master key:
+        with an etcd lease of 3 s and such a read at 100.0, the result is 103.0. The wait is shorter
+        after a crash, when the etcd lease was seen to run out: if it had under a second left at
+        99.5, the result is 100.5.
         """
         if MASTER in self.entries:
             return NEVER
@@ -295,8 +311,8 @@ class EtcdSession:
 
         Args:
             server: The id of this server, which goes into the master key.
-            found: Which writes the seat table had at the last read.
-            lineage: The same with the new term added, to be stored.
+            found: The seat table's last write and earlier terms, as this server last read them.
+            lineage: What to store in their place: the new term, with its election token.
         """
         etcd = self._etcd
         reads = [etcd.get(LIVE), etcd.get(LAST_WRITE)]
@@ -316,8 +332,9 @@ class EtcdSession:
     async def release(self) -> None:
         """Give up the master key, and let the next master begin without a wait.
 
-        This server must have stopped serving. The request takes effect only if the key is
-        unchanged, so a request that arrives late cannot delete the key of the next master.
+        This server must have stopped serving. The request takes effect only if the master key is
+        unchanged. So when the request is delayed until another server is master, it does not delete
+        that server's master key.
         """
         if self.holds_key or MASTER not in self.entries:
             etcd = self._etcd

@@ -41,7 +41,8 @@ from palserver.triad.snapshot_reset import SnapshotResetDetector
 POLL_LIMIT_S = 0.75
 """The longest time between two polls of etcd.
 
-It is below a second, so that a standby sees the last second of the master's etcd lease.
+It is below a second, so that when the master has crashed, a standby polls at least once during the
+last second of the master's etcd lease. Having seen that, it may take over sooner.
 """
 
 ASK_ABSENT_S = 3.0
@@ -54,13 +55,14 @@ class EtcdStore:
     It talks to etcd only while the coroutine `run` is running.
 
     Attributes:
-        own: What this server tells the others about itself. `TriadNode` sets it, ``lease_s`` and
-            the settings of ``absent_servers`` when the files change.
-        prefix: Finds the triad's folder in etcd; None if ``--etcd-prefix`` names it.
+        own: What this server tells the others about itself. `TriadNode` updates it at each reread.
+        prefix: The object that finds the triad's key prefix in etcd; None if ``--etcd-prefix``
+            gives the prefix.
         on_read: Called after each successful read of etcd.
-        names: The ``port@host`` of each server that a license has named since the start.
-        health: Why etcd does not work, if it does not.
-        vote: Whether the etcd member on this machine votes. `open_store` names that member.
+        names: The ``port@host`` for each server id. It keeps servers that a reread has removed from
+            the license.
+        health: What is known about faults of etcd.
+        vote: The object that checks whether this machine's etcd member counts for etcd's quorum.
     """
 
     def __init__(
@@ -117,7 +119,8 @@ class EtcdStore:
     async def lead(self, features: Mapping[str, int]) -> Term:
         """Wait until this server is elected master, and return the new term with its seat table.
 
-        An earlier term of this server ends first. ``features`` has the seats of each pool.
+        An earlier term of this server ends first. ``features`` has the number of licensed seats of
+        each feature.
         """
         wanted = self._election.next_term()
         self.wake()
@@ -159,8 +162,9 @@ class EtcdStore:
     def note_search(self, call: ClientCall) -> None:
         """Note a request from a client that is searching for the master.
 
-        If clients keep searching although a master serves, all machines may have been reset to
-        snapshots, and the status warns of that.
+        When all three machines were rolled back to an earlier state of their disks, running clients
+        refuse the master as outdated, and keep searching. The status warns if these requests show
+        that.
         """
         if self.view().master:
             self._snapshot_reset.note(call, self.roster.lineage, is_master=self.is_master())
@@ -255,7 +259,7 @@ class EtcdStore:
             await self.clocks.tell(self.own.server)
 
     async def _follow_prefix(self, prefix: PrefixFinder) -> None:
-        """Move to another folder of etcd, if the triad's other servers turn out to be there."""
+        """Switch to another key prefix in etcd, if the triad's other servers turn out to use it."""
         await prefix.note(self.roster)
         found = await prefix.find(self.own, self._replica.lineage.meta.cluster)
         # `leave` requires that this server does not serve. It has no term here, because the prefix
@@ -295,8 +299,9 @@ class EtcdStore:
         """Start any background loop that does not run, and restart etcd watches that seem stuck.
 
         A watch is a stream of changes from one etcd member. If that member freezes, the stream
-        stays open and silent. The signs are that another member now answers the requests, or that
-        the replica stays behind etcd's last write without moving.
+        stays open and silent. So the watches are restarted when this server's requests have moved
+        to another etcd member, or when its replica lacks etcd's last write and has made no progress
+        for a while.
         """
         write_id = self._replica.lineage.last_write
         now = clock.elapsed_s()
@@ -320,7 +325,7 @@ class EtcdStore:
     async def _watch_roster(self) -> None:
         """Make the server poll etcd at once when a server comes or goes, or the master changes.
 
-        Any other change in the folder `LIVE` has the same effect.
+        A change of any other etcd key with the prefix ``live/`` has the same effect.
         """
         async with aclosing(self.etcd.watch(LIVE, self.session.revision)) as changes:
             async for _ in changes:
@@ -388,7 +393,7 @@ class EtcdStore:
     def _could_take_over(self) -> bool:
         """Whether this server could be elected if the master stopped now.
 
-        An election is a write, so none is possible while etcd is out of space.
+        An election must be written to etcd, so the result is False while etcd is out of space.
         """
         roster = self.roster
         has_table = roster.own.is_ready and not self._lag.is_late

@@ -24,7 +24,10 @@ CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
 SOUND = (3, 5, 18)
 
 READS_ED25519 = (3, 4, 19)
-"""The etcd project has built its earlier releases with Go 1.12, which does not know Ed25519."""
+"""The first version of etcd whose official builds can read Ed25519 certificates.
+
+Earlier versions were built with Go 1.12, which does not know Ed25519.
+"""
 
 PROGRAM_S = 30.0
 
@@ -33,9 +36,10 @@ _find_go_minor = re.compile(r"Go Version: go1\.(\d{1,4})").search
 
 
 class Running(NamedTuple):
-    """The version of etcd that a member runs, and the one that its cluster has agreed on.
+    """The version of the etcd program that a member runs, and the version of its cluster.
 
-    A version that is unknown is empty.
+    The cluster's version is normally the lowest minor version that any of its members runs. A
+    version that is unknown is empty.
     """
 
     member: str
