@@ -67,7 +67,10 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, et
         set_clock(master, 365 * DAY_S)
         wait_until(lambda: "go by their time" in master.warnings(), "the warning", LIMIT_S)
         assert (triad.take().status, "expired" in master.warnings()) == (201, False)
+        # First: while it is ahead, the first other clock that jumps would agree with it.
+        set_clock(master, 0)
+        wait_until(lambda: "go by their time" not in master.warnings(), "its end", LIMIT_S)
         for node in triad.nodes:
             set_clock(node, 0 if node is master else 365 * DAY_S)
         wait_until(lambda: "expired" in master.warnings(), "the license has ended", LIMIT_S)
-        assert triad.take().body["code"] == -10
+        wait_until(lambda: triad.take().body.get("code") == -10, "the denial", LIMIT_S)

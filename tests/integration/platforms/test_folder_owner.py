@@ -18,7 +18,7 @@ STRANGER = "S-1-5-21-1-2-3-1005"
 
 
 @pytest.fixture
-def explain_other_owner(monkeypatch, tmp_path):
+def foreign(monkeypatch, tmp_path):
     """The paths of another user. To make real ones, a test would need a second account."""
     paths, read, take = set(), access_lists.read_owner_sid, access_lists.take_ownership
     monkeypatch.setattr(state_folder, "SERVICE_FOLDER", tmp_path / "palserver" / "palserver")
