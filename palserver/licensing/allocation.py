@@ -52,21 +52,22 @@ from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 @fast_dataclass
 class Allocation:
-    """The seats that a checkout gets in one pool, and what changes for other holders.
+    """The plan for one checkout's seats of one feature, with what changes for other holders.
 
-    The checkout of a suite's component has two allocations: in the component's pool, and in the
-    suite's pool.
+    When the feature is a component of a suite, the checkout has two such plans: one for the
+    component's seats, and one for the suite's seats.
 
     Attributes:
-        indexes: The numbers of the seats that it newly takes; none if its group holds enough.
+        indexes: The numbers of the seats that the checkout newly takes. It is empty if the checkout
+            only shares seats that its group already holds.
         group: The name of the group in which it shares seats (DUP_GROUP), or empty.
-        owner: The record of the first seat that this group holds already, if it holds any.
-        left: The seats that the group gives up, because they do not fit the new checkout. Some of
-            ``indexes`` take their place.
-        moves: The holders who make way, so that ``indexes`` become free.
+        owner: The record of the first seat that this group already holds; None if it holds none.
+        left: The numbers of the seats that the group gives up in exchange for seats in ``indexes``.
+            That happens, for example, when the new checkout needs a higher version.
+        moves: The holders who make way, so that the seats in ``indexes`` become free.
         regrouped: The records of other checkouts that must be rewritten as sharers in ``group``.
-            They shared seats with the checkout that this one replaces, or their group gets other
-            seats or another name.
+            That is needed when their group gets other seats or another name, or when the new
+            checkout takes over the seats that they share.
     """
 
     request: Checkout
@@ -79,7 +80,7 @@ class Allocation:
 
     @property
     def added(self) -> int:
-        """How many more seats the checkout and its group hold after this allocation."""
+        """How many more seats the checkout and its group hold once this plan is carried out."""
         return len(self.indexes) - (len(self.left) if self.owner else 0)
 
 
@@ -102,17 +103,17 @@ class Allocator:
     def plan(
         self, request: Checkout, eligible: Mapping[str, list[Span]]
     ) -> list[Allocation] | Outcome:
-        """Return the seats that a new checkout gets now, or the refusal.
+        """Choose the seats that a new checkout gets now, or return the refusal.
 
-        The list has one allocation for the feature's pool. A component of a suite has a second
-        allocation, for the suite's pool.
+        The list has one `Allocation` for the feature's seats. When the feature is licensed through
+        a suite, it has a second one for the suite's seats.
 
-        A feature may be licensed by itself and through suites. ``eligible`` maps each suite's name,
-        or "" for no suite, to the seats that the checkout may take in that way. The way that takes
-        the fewest free seats is chosen, and in a tie the earlier entry. For example, the feature by
-        itself takes 1 seat. A suite takes 2, one in each pool, or 1 if the user already shares a
-        seat of the suite. A way that needs a seat of a rival, rather than of the winner, is chosen
-        last.
+        A feature may be licensed both by itself and through suites. ``eligible`` maps each suite's
+        name, or "" for no suite, to the seats that the checkout may take under that license. The
+        choice that takes the fewest free seats wins, and in a tie the earlier entry. For example,
+        the feature by itself takes 1 seat. Through a suite it takes 2, one of the feature and one
+        of the suite, or 1 if the user already shares a seat of the suite. A choice that needs a
+        seat of a rival order other than the winner comes last.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
@@ -133,7 +134,7 @@ class Allocator:
         return max(refusals, key=lambda refusal: refusal.status)
 
     def _fills_rival(self, allocation: Allocation) -> bool:
-        """Whether the allocation uses a seat of a rival order other than the winner.
+        """Whether the planned seats include a seat of a rival order other than the winner.
 
         The seat may go to the checkout, or to a holder who makes way for it.
         """
@@ -145,14 +146,15 @@ class Allocator:
     ) -> list[Allocation] | Outcome | None:
         """Plan how a checkout takes over the seats of the checkout ``request.replaces`` (B7).
 
-        In this way a lease becomes a loan, or a loan becomes a lease. It works in a full pool, and
-        nobody else can take the seats in between.
+        In this way a lease becomes a loan, or a loan becomes a lease. It works even when all seats
+        are taken, and nobody else can take the seats in between.
 
-        Returns:
-            The allocations as `plan` does, or the refusal. None means that the caller should use
-            `plan`. That is so if the old seats cannot be taken over, if the new lease can share
-            seats that its group already holds, or if the old seats are shared and other seats would
-            give a longer loan.
+        The result is the planned seats, as from `plan`, or a refusal. It is None if the request
+        should be treated as an ordinary new checkout, which is so in three cases:
+
+        - The old seats cannot be taken over.
+        - The new lease needs no seats, since it can share those that its group already holds.
+        - Other programs share the old seats, and free seats would give a longer loan.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -295,10 +297,11 @@ class Allocator:
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[tuple[Checkout, list[Span]]] | Outcome:
-        """Return what to allocate: a request and the seats that it may take, for each pool.
+        """Split a checkout into a request for its feature and, if needed, one for its ``suite``.
 
-        The first pair is for the feature. If ``suite`` is not empty, a second pair asks for as many
-        seats of that suite. Returns the refusal if the client may not use the suite.
+        Each request is paired with the seats that it may take; for the feature these are ``spans``.
+        If ``suite`` is empty, there is only the first pair. The result is a refusal if the client
+        may not use the suite.
         """
         parts = [(request, spans)]
         if suite:
@@ -313,10 +316,13 @@ class Allocator:
     def _plan_way(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[Allocation] | Outcome:
-        """Return a checkout's allocation in its feature's pool, and in the pool of ``suite``.
+        """Choose the seats that a checkout would get if it used the license of this ``suite``.
 
-        ``suite`` is empty if the checkout needs no seat of a suite. If either pool refuses the
-        checkout, only that refusal is returned.
+        A component of a suite needs seats of its feature and also seats of the suite, so the list
+        has an `Allocation` for each. If ``suite`` is empty, the feature is licensed by itself, and
+        the list has one entry. ``spans`` are the feature's seats that the checkout may take.
+
+        If the feature or the suite has no seats for the checkout, the result is that refusal.
         """
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
@@ -368,8 +374,8 @@ class Allocator:
     def _has_enough(self, request: Checkout, owner: SeatRecord, spans: list[Span]) -> bool:
         """Whether a checkout can share the seats of ``owner`` without any further seat.
 
-        A held seat counts for the highest version that the owner's group runs on it, whatever its
-        license line allows. For example, if the group runs only 1.0 on a seat for 2.0, the answer
+        The group must already run a high enough version on its seats; what their license lines
+        allow is not enough. For example, if the group runs only 1.0 on a seat for 2.0, the answer
         for a checkout of 2.0 is False. `_join` then decides whether the group may use that seat for
         2.0.
         """
@@ -472,8 +478,9 @@ class Allocator:
         Args:
             request: The checkout.
             spans: The seats that it may take.
-            owner: The checkout that holds the seats of the group that it joins.
-            offered: Seats of that group. They are kept if they fit, and otherwise exchanged.
+            owner: When the checkout joins a group that shares seats, the checkout that holds them.
+            offered: The numbers of that group's seats. Each is kept if it is in ``spans``, and is
+                otherwise exchanged for another seat.
         """
         feature = request.feature
         counts = self.counts
@@ -575,9 +582,9 @@ class Allocator:
     def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
         """Yield the queued checkouts that are ahead of ``request`` and need seats of its pool.
 
-        If the pool is a suite, a checkout that waits for a component is yielded as a request for
-        the suite. A checkout that MAX or RESERVE holds back is skipped, so that it does not block
-        the checkouts behind it.
+        When ``request`` is for the seats of a suite, the checkouts that wait for one of its
+        components count too, and are yielded as requests for the suite. A checkout that MAX or
+        RESERVE forbids at present is skipped, so that it does not block the checkouts behind it.
         """
         if not self.queue.by_feature:
             return
@@ -600,9 +607,9 @@ class Allocator:
     def _is_blocked(self, request: Checkout, suites: list[str]) -> bool:
         """Whether MAX or RESERVE keeps a queued checkout from getting its seats now.
 
-        That is so if a rule holds it back in its own pool, or in every one of the ``suites``
-        through which it could get the feature. An empty name in ``suites`` stands for a license
-        line that needs no suite.
+        That is so if such a rule forbids it the feature itself, or forbids it every one of the
+        ``suites`` through which it could get the feature. An empty name in ``suites`` stands for a
+        license line that needs no suite.
         """
         if self._is_held_back(request):
             return True
@@ -614,7 +621,8 @@ class Allocator:
     def _refuse_by_counts(self, request: Checkout) -> Outcome | None:
         """Return a refusal if a MAX rule forbids the checkout; otherwise None.
 
-        A new master also refuses for a moment, until it has counted who holds which seats.
+        Just after a failover, the new master may still be counting who holds which seats. It cannot
+        check the rules until then, so it returns a refusal that tells the client to ask again.
         """
         counts = self.counts
         if counts is None:

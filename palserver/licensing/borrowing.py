@@ -17,7 +17,10 @@ from palserver.model.seats import Grant
 from palserver.model.timing import HOUR_S, NEVER
 
 DEFAULT_BORROW_S = 168 * HOUR_S
-"""One week, as in FLEXnet: for ``BORROW`` without a number, and pools without license lines."""
+"""The longest loan if ``BORROW`` has no number: one week, as in FLEXnet.
+
+It also applies to a feature that the fake triad serves without a license file.
+"""
 
 LONGEST_LOAN_S = 3650 * 24 * HOUR_S
 """The longest loan that a request can ask for: ten years."""

@@ -96,21 +96,24 @@ class Checkouts:
         return state.decision(reply, (*records, *left, *dead), (*dequeued, *usage))
 
     def _bar_replaced(self, request: Checkout) -> tuple[DeadId, ...]:
-        """Return the record that marks a loan's id as returned, when a lease replaces it (B9).
+        """When a lease takes over a borrowed seat, return a record that marks the loan as returned.
 
-        A delayed request for that loan may still be on its way. Without the record it would be
-        granted, and take the seats of the lease. The result is empty if ``request`` is itself for a
-        loan.
+        The loan's checkout id is ``request.replaces``. A delayed copy of the request that borrowed
+        the seat may still reach the server. The record makes the server refuse it, instead of
+        lending a seat again (B9).
+
+        The result is empty if ``request`` asks for a loan and not for a lease.
         """
         if request.for_s:
             return ()
         return (DeadId(id=request.replaces, version=self._state.write_log.next_version),)
 
     def _plan(self, request: Checkout, now: float) -> tuple[list[Allocation], str] | Decision:
-        """Return the allocations for a new checkout, or the decision that denies or queues it.
+        """Choose the seats for a new checkout, or return the decision that denies or queues it.
 
-        The allocations are returned in a pair with a checkout id. That is the id of the lease or
-        loan whose seats the new checkout takes over, or "" if it takes over none.
+        On success the result is a pair. Its first part lists the chosen seats, with one
+        `Allocation` for the feature and one for its suite, if it has one. Its second part is the id
+        of the lease or loan whose seats the new checkout takes over, or "" if there is none.
         """
         state = self._state
         wall_s = state.config.wall_epoch_s + now
@@ -145,7 +148,8 @@ class Checkouts:
     def _refuse(self, request: Checkout, refused: Outcome, now: float) -> Decision:
         """Decide what follows when a checkout gets no seats now: a place in the queue, or a denial.
 
-        It is queued if the client has asked for that, and a returned seat could help.
+        It is queued if the client has asked for that, and if it could be granted once other
+        programs return seats.
         """
         # A busy server has denied nothing: the client asks again.
         if refused.status == BUSY.status:

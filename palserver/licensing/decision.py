@@ -14,11 +14,11 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Record, Version
 
 BACKLOG_LIMIT = SEATS_LIMIT // 2
-"""The number of unstored records at which the master stops taking large requests.
+"""How many records may wait to be stored before the master puts off requests for many seats.
 
-Until fewer records wait, it grants and takes back only checkouts of one seat. Otherwise a few
-requests for thousands of seats could occupy the master for seconds, and the other servers would
-think that it had failed.
+Above this number, it grants and takes back only checkouts of one seat. Otherwise a few requests for
+thousands of seats could occupy the master for seconds, and the other servers would think that it
+had failed.
 """
 
 BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05)
@@ -28,8 +28,8 @@ class WriteLog(Protocol):
     """Tells the licensing rules how far the master has got with storing its decisions.
 
     Attributes:
-        next_version: The version for the records of the next decision. Each decision with records
-            is one *operation*, and `Version.op` counts the operations of a term.
+        next_version: The stamp for the records of the next decision. It consists of the term and
+            the decision's serial number in that term, `Version.op`.
     """
 
     term: int
@@ -45,9 +45,9 @@ class Decision:
 
     Attributes:
         reply: What to answer.
-        needs_op: The number of the write to the seat table that must be stored before the reply is
-            sent; 0 for none. If a grant were sent earlier and the master failed, the next master
-            would grant the same seats to somebody else.
+        needs_op: The serial number of the write to the seat table that must be stored before the
+            reply is sent; 0 for none. If a grant were sent before it is stored and the master then
+            failed, the next master would grant the same seats to somebody else.
         records: The new records of the seat table, which are stored in one write.
         usage: The events to log when the reply is sent.
     """

@@ -1,8 +1,8 @@
 """Find the seats that a checkout could take if all were free.
 
 That depends on the license lines, on INCLUDE and EXCLUDE (G7), and on the rules for borrowing, but
-not on the present holders. So no returned seat can cure a refusal from this module, and the
-checkout is denied instead of queued.
+not on the present holders. When this module refuses a checkout, waiting for a free seat would not
+help, so the checkout is denied instead of queued.
 """
 
 from __future__ import annotations
@@ -40,14 +40,15 @@ def eligible_seats(
 
     Args:
         request: The checkout.
-        config: Pools and license lines.
+        config: The licensed features and their license lines.
         rules: The rules of the options file, or None.
-        wall_s: Wall clock, in seconds since 1970.
+        wall_s: The present time, in seconds since 1970.
 
     Returns:
-        Lists of spans, each in the order in which its seats are taken. A list's key is the suite
-        that licenses these seats, or "" for seats that need no suite. A checkout takes all its
-        seats from one list. If even an empty pool could not serve it, the result is the refusal.
+        A mapping from the name of a suite to the seats that this suite licenses, in the order in
+            which to take them. Seats that need no suite are under "". A checkout takes all its
+            seats from one entry. If the checkout could not be granted even with all seats free, the
+            result is the refusal.
     """
     feature = request.feature
     lines = config.lines.get(request.feature)

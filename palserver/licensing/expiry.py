@@ -8,7 +8,10 @@ from heapq import heapify, heappop, heappush, heapreplace
 from palserver.model.timing import NEVER
 
 STEPS_LIMIT = 1_000
-"""The most leases that one call handles, so that requests wait about a millisecond at most."""
+"""The most leases whose expiry the master checks in one go.
+
+Clients' requests wait meanwhile, and this keeps their wait to about a millisecond.
+"""
 
 
 class EndTimes:

@@ -34,10 +34,12 @@ class Offer(NamedTuple):
     """How many seats a pool has for one checkout.
 
     Attributes:
-        free: The free seats for the checkout's version; for a loan, only seats with BORROW.
-        allowed: How many of the free seats the checkout may take, given the reservations for
-            others. It may be cut off at the number that was requested.
-        kept: How many seats of the highest versions must stay free for reservations.
+        free: How many free seats cover the checkout's version. For a loan, only seats of lines with
+            BORROW count.
+        allowed: How many of those the checkout may take, since RESERVE keeps some for others.
+            Counting may stop at the number that was requested.
+        kept: How many seats must stay free for unused reservations. They are taken to be seats of
+            the highest version, since their users may ask for any version.
     """
 
     free: int
@@ -49,8 +51,9 @@ class FreeSeats:
     """Counts the free seats of one pool while one checkout is decided. Changes no record.
 
     Args:
-        licensed: The seats of the pool that are valid now.
-        own: Held seats that count as free, since they linger for the client that asks.
+        licensed: The feature's license lines that are valid now, with their seat numbers.
+        own: The numbers of the seats that linger for the client that asks. They are taken, but
+            count as free for this client.
     """
 
     def __init__(
@@ -134,8 +137,9 @@ class FreeSeats:
         pool has 5 seats for 1.0 and 2 for 2.0. One user runs 2.0, and another runs 1.0 on the
         second seat for 2.0. The result for 2.0 is 1.
 
-        The count is made once for each licensed version below ``version``: the seats for higher
-        versions, minus the holders who run higher versions. The smallest count is returned.
+        When several licensed versions are below ``version``, each gives a count: the seats for
+        versions above it, minus the holders who run versions above it. The smallest count is
+        returned.
         """
         # A pool that has only a size is for every version. Its stand-in line has no seats.
         if not any(span.line.seats for span in self._licensed):
@@ -168,12 +172,15 @@ class FreeSeats:
         return min([self._free, *(seats + excess for seats in found)])
 
     def _spare(self, leases: _Version | None, loans: _Version) -> int:
-        """Return the number of seats above two versions, minus the seats that are held above them.
+        """Count the seats for versions above a limit, minus the held seats that need such versions.
 
-        ``leases`` and ``loans`` are these versions. ``leases`` applies to license lines without
-        BORROW and to held leases; if it is None, neither is counted. ``loans`` applies to lines
-        with BORROW and to held loans. For example, with both at 1.0, a pool that has 2 seats for
-        2.0 and 3 users of 2.0 gives -1.
+        For example, with a limit of 1.0, a pool that has 2 seats for 2.0 and 3 users of 2.0 gives
+        -1.
+
+        Args:
+            leases: The version limit for license lines without BORROW, and for held leases. If it
+                is None, neither is counted.
+            loans: The version limit for license lines with BORROW, and for held loans.
         """
 
         def is_above(version: str, *, is_loan: bool) -> bool:
@@ -189,7 +196,7 @@ class FreeSeats:
     def _count(self, uses: Mapping[Use, int], lines: ReserveLines, sign: int) -> None:
         """Count the seats in ``uses`` as held if ``sign`` is 1, or as free if it is -1.
 
-        ``uses`` maps a version and a flag for "borrowed" to a number of seats. ``lines`` are the
+        ``uses`` maps a pair ``(version, is borrowed)`` to a number of seats. ``lines`` are the
         RESERVE lines that apply to the holder of these seats.
         """
         for use, seats in uses.items():

@@ -26,9 +26,12 @@ def lengthened(
 ) -> dict[str, tuple[SeatRecord, ...]]:
     """Return new records, by checkout id, for the leases whose ttl can grow to ``grown_s``.
 
-    A lease never gets a longer ttl than its client asked for. A server of release 0.3.0 did not
-    store what the client asked for. So a lease whose ttl is below the server's default,
-    ``usual_s``, is assumed to have asked for that ttl, and keeps it.
+    The master raises the ttl when it has so many clients that they need more time to reconnect
+    after a failover. ``ids`` are the leases to look at.
+
+    A lease never gets a longer ttl than its client asked for. If its ttl is below the server's
+    default, ``usual_s``, the client must have asked for that, so the lease keeps it. This also
+    covers leases from release 0.3.0, which did not store what the client asked for.
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0

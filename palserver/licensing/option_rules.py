@@ -83,13 +83,13 @@ class OptionRules:
 
     Args:
         options: The options file.
-        versions: The versions of each feature's license lines. A rule for one version
-            (``RISK_IND80:VERSION=8.0``) applies to the whole feature if a line has that version.
-            Rules with another qualifier are not enforced.
-        packages: The packages, other than suites, of which each feature is a component. Their rules
-            apply to the feature too.
-        suites: The suites of which each feature is a component. Their RESERVE lines apply to the
-            feature too, because a seat of a suite is useless without a seat of the component.
+        versions: For each feature, the versions of its license lines. A rule for one version, such
+            as ``DRAW:VERSION=8.0``, applies to all seats of the feature if the version is listed
+            here, and is otherwise ignored.
+        packages: For each feature, the packages that contain it and are not suites. A rule for such
+            a package applies to the feature too.
+        suites: For each feature, the suites that contain it. A RESERVE line for a suite also
+            reserves seats of the feature, since the suite's seat alone would be useless.
     """
 
     def __init__(
@@ -173,7 +173,8 @@ class OptionRules:
     def _sum_reserved(self, feature: str) -> int:
         """Count the seats that the RESERVE lines of a feature keep for users of any version.
 
-        Lines with ``VERSION=`` are left out, and so are the lines for a suite of the feature.
+        RESERVE lines for one version (``VERSION=``) are not counted. Nor are lines that name a
+        suite which contains the feature.
         """
         suites = self._suites.get(feature, ())
         rules = [each for each in self.reservations(feature) if each.feature not in suites]

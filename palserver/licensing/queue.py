@@ -1,12 +1,13 @@
-"""The queues of checkouts that wait for seats of a full pool: first come, first served.
+"""The queues of checkouts that wait for a seat of a feature: first come, first served.
 
-A checkout keeps its *place* while its client polls. It loses the place when the client returns the
-id or stops polling. The server does not push a free seat to the checkout. The checkout takes the
-seat at its next poll, and until then `allocation` keeps that seat from later checkouts.
+A waiting client repeats its checkout request every few seconds, which is called *polling*. It keeps
+its *place* in the queue until it cancels the checkout or stops polling. When a seat becomes free,
+the server does not tell the client. It keeps the seat from later checkouts, and grants it when the
+client next polls.
 
-Places survive a failover because they are records of the seat table, in a separate pool for each
-feature. They are stored before the client hears of them. The next master restores the order from
-their ``seq`` numbers.
+Each place is stored as a record of the seat table before the client hears of it, so the queues
+survive a failover. These records use a made-up feature name, such as ``line of DRAW``, so that they
+count as no seat. Each has a serial number, ``seq``, from which the next master restores the order.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ QUEUED_PREFIX = "waits:"
 """Prefix of a queued checkout's id in the seat table. No client can use such an id."""
 
 QUEUE_POOL_PREFIX = "line of "
-"""Prefix of the feature in a place's record. No feature of a license file contains a blank."""
+"""The prefix that marks a record of the seat table as a place in a queue, and not a seat.
+
+It stands before the feature's name, as in ``line of DRAW``. No real feature has a blank in its
+name.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,11 +49,11 @@ class QueueEntry:
 class WaitQueue:
     """The queues of all features, in the master's memory.
 
-    Each place in a queue is also a record of the seat table. A new master passes all held records
-    as ``held``, and the queues are rebuilt from the places among them.
+    Each place in a queue is also stored as a record of the seat table. When a server becomes
+    master, it passes the table's records as ``held``, and the queues are rebuilt from them.
 
     Attributes:
-        by_feature: The entries of each queue by checkout id, in order. No queue is empty.
+        by_feature: For each feature that has a queue, its entries by checkout id, in order.
     """
 
     def __init__(self, held: Iterable[SeatRecord]) -> None:
@@ -110,7 +115,9 @@ def place_record(
 ) -> SeatRecord:
     """Return the record that stores a checkout's place in a queue.
 
-    The place expires ``ttl_s`` seconds after the client's last poll. ``seq`` gives its order.
+    The place expires when the client has not asked again for ``ttl_s`` seconds. ``seq`` is a serial
+    number, by which a new master restores the order of the queue. ``joined_at`` is when the
+    checkout began to wait.
     """
     request = entry.request
     address = {"address": request.address} if request.address else {}

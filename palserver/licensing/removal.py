@@ -18,12 +18,18 @@ from palserver.model.seats import Grant, SeatRecord, Table, Version, grant_of
 from palserver.model.timing import HOUR_S, NEVER
 
 REMOVED_PREFIX = "removed:"
-"""Prefix of a removed checkout's id in its tombstone. No client can use it."""
+"""The prefix of a checkout id in the record which says that the administrator has removed it.
+
+No client can use an id with this prefix.
+"""
 
 REMOVED_POOL = "removed ids"
 
 REMOVED_S = 7 * 24 * HOUR_S
-"""How long a removed id is refused: its client may be asleep, and would take the seat again."""
+"""How long the server refuses the id of a checkout that the administrator has removed.
+
+It is long because the client's computer may be asleep, and would claim the seat again on waking.
+"""
 
 
 def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator[Grant]:

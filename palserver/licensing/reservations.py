@@ -31,7 +31,7 @@ class Reservations:
     assigned to lines anew whenever the unused seats are counted.
 
     Attributes:
-        total: The reserved seats, used or not.
+        total: The number of reserved seats, used or not.
     """
 
     def __init__(self, sizes: Mapping[int, int]) -> None:
@@ -76,16 +76,20 @@ class Reservations:
     def divide(
         self, lines: ReserveLines, count: int, pending: Counter[ReserveLines]
     ) -> tuple[int, int]:
-        """Split the unused reserved seats between a new checkout and everybody else.
+        """Count the reserved seats that a new checkout would use, and those that would stay unused.
+
+        For example, one RESERVE line keeps 2 seats for ann and another keeps 3 for bob, all unused.
+        If ann asks for 1 seat, the result is ``(1, 4)``. If she asks for 3, it is ``(2, 3)``.
 
         Args:
-            lines: The RESERVE lines that apply to the checkout's holder.
-            count: The seats that it asks for.
-            pending: Further seats to count as held, by the RESERVE lines of their holders.
+            lines: The line numbers of the RESERVE lines that apply to the checkout's holder.
+            count: How many seats the checkout asks for.
+            pending: Seats to count as held although they are not, such as those set aside for
+                checkouts ahead in the queue. It maps a holder's RESERVE lines to a number of seats.
 
         Returns:
             How many of the ``count`` seats come out of the holder's reservations, and how many
-            reserved seats stay unused after that.
+                reserved seats of all lines are unused after that.
         """
         left = self._deal(pending)
         before = self._sum(left)
@@ -99,17 +103,19 @@ class Reservations:
         return own, before - own
 
     def _left(self, line: int, more: int = 0) -> int:
-        """Return the size of a RESERVE line, minus the seats of holders who match only that line.
+        """Return how many seats a RESERVE line has left, counting only holders with no other line.
 
-        ``more`` further seats are subtracted too. The result is at least 0.
+        Holders whom several RESERVE lines match are not counted here. ``more`` further seats are
+        subtracted. The result is at least 0.
         """
         return max(0, self._sizes[line] - self._of_one[line] - more)
 
     def _sum(self, left: Mapping[int, int]) -> int:
         """Count the unused seats of all RESERVE lines together.
 
-        ``left`` comes from `_deal`. It has the unused seats of some lines, by line number, after
-        the holders who match several lines have been assigned.
+        ``left`` is a result of `_deal`. It gives the unused seats, by line number, of the lines
+        whose holders also match another line. All other lines are counted from this object's own
+        totals.
         """
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 

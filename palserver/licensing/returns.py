@@ -1,4 +1,4 @@
-"""Decide on a request that returns seats, or gives up places in a queue."""
+"""Decide on a client's request to return seats, or to give up places in a queue."""
 
 from __future__ import annotations
 

@@ -132,10 +132,10 @@ class _Plan:
     """What the search for the seats of one checkout has decided so far.
 
     Attributes:
-        spare: For each set of rival orders, how many more seats may be held. It is negative if too
-            many are held, which can happen after a new license has renumbered the seats.
-        left: The numbers of the seats whose holders must not be moved. These holders move already,
-            or the seats count as free for this checkout (`SeatChoice.own`).
+        spare: For each set of rival orders, how many more of its seats may be held at a time. It is
+            negative when too many are held, as can happen after a new license.
+        left: The numbers of the held seats whose holders must not be asked to make way. Either they
+            are being moved already, or their seats already count as free for this checkout.
         filled: The numbers of the free seats that have been given to the checkout, or to holders
             who make way.
     """
@@ -151,12 +151,14 @@ class SeatChoice:
 
     Attributes:
         lines: The license lines of all pools.
-        holder: The user, host and display of the checkout. None for a loan, which starts no group
-            of shared seats.
-        licensed: All seats of the pool that are valid now.
-        fitting: The seats that the checkout may take, sorted by `in_order_of_use`.
-        own: Held seats that count as free for this checkout. They linger for its holder, or belong
-            to the checkout that it replaces, or to the group that it joins.
+        holder: The user, host and display of the checkout. It is None for a loan, since a loan
+            starts no group that shares seats.
+        licensed: The feature's license lines that are valid now, with their seat numbers.
+        fitting: The lines in ``licensed`` whose seats the checkout may take, the preferred line
+            first.
+        own: The numbers of held seats that count as free for this checkout. They are seats that
+            linger for its holder, seats of the checkout that it replaces, or seats of the group
+            that it joins.
         joined: The name of the group that the checkout joins, or empty.
     """
 
@@ -242,9 +244,11 @@ class SeatChoice:
     def _make_way(self, plan: _Plan) -> Iterator[tuple[int, list[Move]]]:
         """Yield seats that the checkout can get if other holders move, each with those moves.
 
-        Held seats whose holders can move to another license line are yielded first. Free seats of
-        rival orders at their limit follow. Such a seat can be taken only after a holder has moved
-        to a line outside these orders.
+        First come held seats whose holders can move to another license line.
+
+        Then come free seats of rival orders of which as many seats are held as the orders allow.
+        Such a seat can be taken only after one of their holders has moved to a line outside these
+        orders.
         """
         for chained in self._vacate(self.fitting, set(self.fitting), plan):
             yield chained[0][0].index, chained

@@ -1,9 +1,10 @@
 """Turn a license file into the license lines of each pool, as the licensing rules need them.
 
-With the argument ``strict``, a line gives no seats if it has a restriction that the server does not
-enforce, such as PLATFORMS. Denials then also name a license file without its folder. palserver is
-always strict. The fake triad can turn ``strict`` off, and then serves such a line and ignores the
-restriction.
+Some license lines have a restriction that the server cannot enforce, such as PLATFORMS. When the
+argument ``strict`` is true, as it always is in palserver, such a line gives no seats. The fake
+triad can turn ``strict`` off, and then serves the line and ignores the restriction.
+
+``strict`` also keeps the server's folders out of the denials that name a license file.
 """
 
 from __future__ import annotations

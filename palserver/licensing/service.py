@@ -53,7 +53,8 @@ class LicenseService:
         grace_s: How long leases are still renewed after the end of their license.
 
     Attributes:
-        state: The seat table with its indexes, the license and the rules of the options file.
+        state: What the decisions are based on: the seat table, the license, the options file, the
+            queues and the times at which leases expire.
     """
 
     def __init__(
@@ -170,7 +171,11 @@ class LicenseService:
         return state.decision(Outcome(status=200, body=body), records, usage)
 
     def pools(self, now: float) -> list[dict[str, Any]]:
-        """Return the pools as the usage report has them, without holders."""
+        """Return the seat counts of each feature, such as how many are licensed, in use and queued.
+
+        Each entry has the form of a feature in the reply to ``/v1/usage``, with empty lists of
+        holders.
+        """
         return self._report(shows_ids=False).pools(now)
 
     def _report(self, *, shows_ids: bool) -> UsageReport:

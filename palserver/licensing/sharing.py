@@ -2,7 +2,7 @@
 
 A *group* is the checkouts that agree in user, host or display, as the license line demands. Its
 largest checkout, the *owner*, holds the seats. Each other checkout is a *sharer*, and has one
-record in a separate pool that counts no seats. For example, checkouts of 3, 1 and 1 seats by one
+record in the seat table that counts as no seat. For example, checkouts of 3, 1 and 1 seats by one
 user take 3 seats: one owner and two sharers.
 
 All these records carry the name of their group, so the next master finds the groups in the seat
@@ -32,9 +32,10 @@ from palserver.model.occupancy import Use
 from palserver.model.seats import GROUP_DIGITS, Grant, Record, SeatRecord, Table, Version, grant_of
 
 SHARER_POOL_PREFIX = "guests of "
-"""Prefix of the feature in a sharer's record. It is stored, so its text must not change.
+"""The prefix that marks a record of the seat table as a sharer, which takes no seat itself.
 
-No feature of a license file contains a blank, so no real pool has such a name.
+It stands before the feature's name, as in ``guests of DRAW``. No real feature has a blank in its
+name. The text is stored, so it must not change.
 """
 
 SUITE_PREFIX = "suite:"
@@ -188,13 +189,12 @@ class Groups:
     ) -> list[SeatRecord]:
         """Return the owners of the groups that a holder may join under the DUP_GROUP of ``line``.
 
-        ``pool`` has all license lines of the feature. If they agree in DUP_GROUP, the groups are
-        found by their owner's user, host or display. That also finds groups that began under an
-        earlier license.
+        ``pool`` has all license lines of the feature. Normally they have the same DUP_GROUP, and
+        the groups are found by their owner's user, host or display.
 
-        If the lines differ in DUP_GROUP, that search could let a checkout that shares by user join
-        a group that shares by host. So the groups are then found by `group_name`, for each line
-        with the same DUP_GROUP as ``line``.
+        When one line shares by user and another by host, that search could put a checkout into a
+        group of the wrong kind. The groups are then looked up by their names, which `group_name`
+        computes from each line with the same DUP_GROUP as ``line``.
         """
         lines = [each for each in pool if each.suite == line.suite]
         alike = [each for each in lines if each.shared_by == line.shared_by]
@@ -236,7 +236,7 @@ class Groups:
         """Count the seats of one checkout by the highest version that it or a sharer runs on each.
 
         If the owner has two seats for version 1.0, and a sharer needs one seat for 2.0, the result
-        is one seat of each version. The keys also say whether the seats are borrowed.
+        is one seat of each version. The result is indexed by ``(version, is borrowed)``.
         """
         members = [(owner.count, owner.version), *self._sharers.get(owner.group, ())]
         uses = Counter[Use]()

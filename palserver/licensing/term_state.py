@@ -34,18 +34,19 @@ class TermState:
     In all methods, ``now`` is the master's elapsed time in seconds.
 
     Attributes:
-        config: The license and the settings. The master replaces them, and the ``rules`` of the
-            options file, when the files or the clock change.
+        config: The license and the settings. The master replaces this object after a reread, and
+            when the machine's clock was set.
         table: The seat table, which is only read here. The master applies the records of each
             decision to it.
-        grown_ttl_s: A longer ttl than that in ``config``, which the master sets when a site has
-            many clients; otherwise 0.
+        grown_ttl_s: Normally 0. When there are so many clients that they need longer to reconnect
+            after a failover, the master sets this to a longer ttl, which leases then get.
         failover_s: How long a change of master may take.
         poll_s: How often a queued checkout should ask again.
-        has_cutoff: Whether held leases end ``grace_s`` seconds after their license has ended.
-            Otherwise they can be renewed for ever.
+        has_cutoff: Whether the server ends held leases some time (``grace_s``) after their license
+            has ended. Otherwise they can be renewed for ever.
         ends: When each checkout and each place in a queue expires, unless it is renewed.
-        counts: The held seats by rule of the options file; None until `count_seats` is called.
+        counts: How many seats are held under each MAX, RESERVE and LINGER rule. It is None until
+            `count_seats` is called, and if there is no such rule.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
-"""The usage report: who holds seats, whose seats linger, and who waits, in pages of limited size.
+"""Make the *usage report*, the reply to ``/v1/usage``: who holds seats, and who waits for one.
 
-A page is found without a scan of the table: it starts at the seat number at which the page before
-it ended. A seat has the same number at each server, so a client can go on reading after a failover.
+A large report comes in pages. Each page starts at the seat number at which the page before it
+ended, so it needs no scan of the seat table. A seat has the same number at each server, so a client
+can go on reading after a failover.
 """
 
 from __future__ import annotations
@@ -25,27 +26,32 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Grant, SeatRecord, Table
 
 PAGE_LIMIT = 500
-"""The most entries on one page, so that other requests wait about 10 ms at most."""
+"""The most entries on one page of the reply to ``/v1/usage``.
+
+Other requests wait while a page is made, and this keeps their wait to about 10 ms.
+"""
 
 REMEMBERED_ENTRIES = 10 * PAGE_LIMIT
-"""The most entries that are cached, since monitoring tools ask for the same pages repeatedly."""
+"""How many holders' entries for ``/v1/usage`` are cached; monitoring tools ask repeatedly."""
 
 POSITIONS = 10**10
-"""How many positions of the report each pool has; more than any pool has seats.
+"""The factor that combines a feature's number and a seat's number into one position.
 
-A page starts at a position: the pool's number times this value, plus the seat's number.
+A client names a position to say where the next page of ``/v1/usage`` starts. It is the feature's
+number times this value, plus the seat's number. No feature has this many seats.
 """
 
 SKIPPED_AS_ONE = 20
-"""How many skipped seats count as one entry of a page, since they take as long.
+"""How many skipped seats count as one entry towards the size of a page of ``/v1/usage``.
 
 A checkout of several seats is listed under its first seat, and its other seats are skipped.
+Skipping takes time too, so it must count, or a page with large checkouts would take too long.
 """
 
 Part = Literal["", "holders", "lingering", "queue"]
 
 MadeEntries = dict[int, tuple[SeatRecord, Mapping[str, object]]]
-"""A cache of the report's entries, by Python's ``id`` of the seat's record.
+"""A cache of the holders' entries for ``/v1/usage``, by Python's ``id`` of the seat's record.
 
 A record is never changed, only replaced, so an entry cannot become outdated.
 """
@@ -53,13 +59,15 @@ A record is never changed, only replaced, so an entry cannot become outdated.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageReport:
-    """Makes the pages of the usage report, which lists each pool with its holders and queue.
+    """Makes the reply to ``/v1/usage``, which lists each feature with its holders and its queue.
 
     Attributes:
-        counts: The held seats by rule, if the options file has MAX, RESERVE or LINGER.
-        shows_ids: Whether to show the ids of checkouts, or an `opaque_id` for each.
-        made: A cache of the holders' entries, shared with earlier reports that had the same
-            ``shows_ids``.
+        counts: How many seats are held under each MAX, RESERVE and LINGER rule; None if the options
+            file has no such rule.
+        shows_ids: Whether to show the real checkout ids. Otherwise a hash stands for each, since
+            whoever knows an id can return its seats.
+        made: A cache of the holders' entries. It may be shared with earlier objects that had the
+            same ``shows_ids``.
     """
 
     config: NodeConfig
@@ -72,7 +80,7 @@ class UsageReport:
     made: MadeEntries = field(default_factory=dict)
 
     def page(self, after: int | None, now: float) -> dict[str, object]:
-        """Return one page of the usage report, as the body of a reply.
+        """Return one page of the list of features and holders, as the reply to ``/v1/usage``.
 
         Args:
             after: The field ``next`` of the previous page, or 0 for the first page. None is for a
@@ -104,7 +112,7 @@ class UsageReport:
     def _entries(
         self, after: int, now: float
     ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
-        """Yield the entries of the usage report, starting at the position ``after``.
+        """Yield the holders and queued checkouts for ``/v1/usage``, from the position ``after``.
 
         Each item is a position, a feature, the name of a list in that feature's report, and the
         entry for that list. The name is "holders", "lingering" or "queue", or "" for the item that
@@ -130,10 +138,10 @@ class UsageReport:
             first += POSITIONS
 
     def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
-        """Return "holders" or "lingering", and a held seat's entry for that list of the report.
+        """Return the list of ``/v1/usage`` in which a held seat belongs, and the seat's entry.
 
-        A borrowed seat is listed as lingering. The entry is None unless this is the first seat of
-        its checkout.
+        The list is "holders" or "lingering". A borrowed seat goes into "lingering", as in FLEXnet.
+        A checkout is listed only once, so the entry is None unless this is its first seat.
         """
         grant = seat.grant
         # A checkout is listed once, under its first seat.
@@ -167,7 +175,7 @@ class UsageReport:
     # --- pools ------------------------------------------------------------------------------------
 
     def pools(self, now: float) -> list[dict[str, Any]]:
-        """Return each pool's numbers for the usage report, such as its total and used seats."""
+        """Return the seat counts of each feature, such as how many are licensed and in use."""
         return [self._pool(feature, now) for feature in self._features()]
 
     def _features(self) -> list[str]:

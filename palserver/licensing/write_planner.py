@@ -1,9 +1,9 @@
 """Turn a grant or the end of a checkout into records of the seat table, and events for the log.
 
-One checkout can change several pools: the feature's pool, the pool of its suite, and the pool that
-lists the sharers of seats. All records of one decision have the same `Version`, and a store writes
-them completely or not at all. So no crash leaves a component without its suite, or a group without
-its seats.
+One checkout can change several records: the seats of its feature, the seats of its suite, and the
+records of the checkouts that share them. All records of one decision have the same `Version`, and a
+store writes them completely or not at all. So no crash leaves a component without its suite, or a
+group without its seats.
 """
 
 from __future__ import annotations
@@ -63,12 +63,12 @@ class WritePlanner:
         """Return what the grant of a new checkout writes and logs.
 
         Args:
-            allocations: The seats in each pool, as `Allocator` has planned them.
+            allocations: The planned seats of the feature, and of its suite if it has one.
             ttl_s: How long the lease lasts after each renewal.
-            notes_end: Whether the grant stores when its license line ends. The server needs that
-                time to end the lease even if a later license lacks the line.
-            lent_until: The end of a loan that this checkout extends. The new loan never ends
-                earlier.
+            notes_end: Whether to store in the grant when its license line ends. The server then
+                still knows when to end the lease after a later license has dropped that line.
+            lent_until: When this checkout extends a loan, the end of that loan; otherwise 0. The
+                new loan never ends earlier.
 
         Returns:
             The records, with the checkout's own record first; the events for the log; and the
@@ -176,9 +176,11 @@ class WritePlanner:
     def _taken(self, allocation: Allocation, grant: Grant, moved_ends: float) -> list[SeatRecord]:
         """Return the records that give a new checkout its seats, or make it a sharer in its group.
 
-        If the checkout has more seats than the group's owner, it becomes the owner. If the group
-        moves to another license line, ``moved_ends`` is when that line ends. The record of the
-        present owner then stores no later end of its license than that.
+        If the checkout has more seats than the group's owner, it becomes the owner.
+
+        When the group moves to another license line, ``moved_ends`` is the time at which that line
+        ends. The present owner's record stores when its license ends, and that time is lowered to
+        ``moved_ends`` if it is later.
         """
         feature = allocation.request.feature
         owner = allocation.owner
