@@ -163,9 +163,12 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def close(self, *, timeout: float = CHECKIN_S) -> None:
         """Return all seats, and close the client.
 
-        Blocks for ``timeout`` seconds at most. Returns that are still unconfirmed then go on in a
-        thread, until 2 s after the start of this call. Calls in progress on other threads raise
-        ClientClosed within 50 ms. Every later call raises it too.
+        This waits at most ``timeout`` seconds for the servers to confirm that the seats are
+        returned. If they have not confirmed by then, a background thread keeps trying until 2 s
+        after ``close`` was called.
+
+        When another thread is using the client, for example in ``checkout``, it gets ClientClosed
+        within 50 ms. Any later use of the client raises ClientClosed too.
         """
         timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s

@@ -64,7 +64,12 @@ def describe_redirect(former: Route, settings: Settings, why: PalError | str | N
 
 
 def _name_site_servers(error: TriadUnavailable, config: Config) -> None:
-    """If the user's INI file overrides the site's SERVERNAME, add that to the error's advice."""
+    """When no server answers, tell the user if their own INI file hides the administrator's.
+
+    A user who has once saved a server keeps using it, even after the administrator has put other
+    servers into the INI file for all users of the computer. If the two files differ in SERVERNAME,
+    this adds both paths and the remedy to ``error.advice``.
+    """
     if (site := find_site_config(config)) is not None:
         error._site_servername = str(site.servername)  # noqa: SLF001
         error.advice = (

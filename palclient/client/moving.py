@@ -60,11 +60,17 @@ class SourceFinder(Origin):
                 _ChoiceWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the settings and license files again before the lease ``record`` claims a seat.
+        """Check whether a lease that needs a seat should still ask its present servers for one.
 
-        Returns whether the claim is still to be sent, and the present monotonic time. For example,
-        a lease on the trial sends none if a bought license was installed meanwhile. If its settings
-        name other servers by now, it moves to their session and claims there instead.
+        This runs just before the claim of the lease ``record`` is sent. It matters most when the
+        lease has been using a local license or a trial, since the files may have changed meanwhile:
+
+        - If a new local license was installed, the lease uses that license, and sends no claim.
+        - If the INI files now name other servers, the lease moves to the session for those servers,
+          which sends the claim instead.
+
+        The result is a pair: whether the caller should send the claim, and the present monotonic
+        time.
         """
         session, grant = self.session, record.grant
         if not grant.is_local:

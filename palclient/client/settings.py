@@ -44,19 +44,22 @@ GONE_S = 10.0
 class Settings:
     """Finds a client's settings in its INI files, and keeps the latest usable result.
 
-    The environment variables and the working directory count as they were at `read_first`. After
-    that, only an edit of an INI file or of the file of trusted certificates changes the result.
+    The environment variables and the working directory are captured by `read_first`, and later
+    changes to them are ignored. After that, only an edit of an INI file or of the file of trusted
+    certificates changes the result.
 
     Attributes:
-        search: The arguments of ``find_servername``.
-        config: The latest configuration that was usable; None before the first.
-        route: The route for that configuration.
-        current: The route on which new checkouts begin. After a redirect it stays the old route
-            until the new servers have served a request, since they may not be running yet.
+        search: The arguments for ``find_servername``, which say where to look for the settings.
+        config: The latest settings that were read without an error; None before the first read.
+        route: The route to the servers that ``config`` names.
+        current: The route on which new checkouts begin. It is normally ``route``. When an INI file
+            was changed to name other servers, it stays the old route until the new servers have
+            served a request, since they may not be running yet.
         error: Why the latest read failed; None if it succeeded.
-        is_fixed: The servers are from an argument or variable, and no file can change the route.
-        is_default: These settings belong to one of the clients that ``palclient.checkout`` creates.
-            Those clients share their sessions.
+        is_fixed: Whether reading the files again is pointless. That is so when an argument or an
+            environment variable names the servers, and no file of trusted certificates is used.
+        is_default: Whether the client was created implicitly by ``palclient.checkout``, and not by
+            the application.
     """
 
     def __init__(self, search: Mapping[str, Any], connector: Connector, family: Family) -> None:

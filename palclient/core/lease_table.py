@@ -290,9 +290,11 @@ class LeaseTable:
             return lease
 
     def give_up(self, lease_id: str, *, now: float) -> None:
-        """Queue the return of the checkout id ``lease_id`` to the servers.
+        """Note that the servers must be told to free the seats of the checkout ``lease_id``.
 
-        The return is repeated until a master confirms it, or the seats must have expired.
+        This sends nothing itself. The runner sends the return in the background, and repeats it
+        until a master confirms it. It stops after one ttl, or after 60 s if that is longer, since
+        the servers have freed the seats by then anyway.
         """
         with self.lock:
             if len(self.returns) < MAX_PENDING_RETURNS:

@@ -48,9 +48,11 @@ class LeaseChange:
     def finish_in_background(
         self, attempt: Callable[[LoanServers], Flow[None]], clean_up: Callable[[], None]
     ) -> None:
-        """Have the renewal thread repeat ``attempt`` until it succeeds, then call ``clean_up``.
+        """Go on with a change of a loan in the background, when no master has answered it in time.
 
-        The lease stays marked as busy until then, even after the ``with`` block has ended.
+        The thread that renews leases repeats the flow ``attempt`` until it succeeds or the client
+        closes, and then calls ``clean_up``. Until then no other change of this lease's loan can
+        begin, even after the caller has left this object's ``with`` block.
         """
 
         def end() -> None:

@@ -34,12 +34,16 @@ class _Option(NamedTuple):
 
 
 class JoinedLines:
-    """Finds lines of an options file to which further options were joined by lost line ends.
+    """Finds options that have no effect because the line break before them is missing.
+
+    When line breaks get lost, for example in copying, an option can end up inside the comment or
+    GROUP line before it. In ``# limits MAX 2 DRAW USER ann``, the MAX rule is silently ignored.
+    This class finds such options, so that the administrator can be warned.
 
     Args:
-        forms: Maps each keyword to the names of its arguments, as LINGER to ``FEATURE SECONDS``.
-        types: The words that the argument TYPE can be, such as USER and HOST.
-        numbers: The names of the arguments that are numbers, such as SECONDS.
+        forms: The arguments that each keyword takes, such as ``{"LINGER": "FEATURE SECONDS"}``.
+        types: The words that may stand for the argument TYPE in ``forms``, such as USER and HOST.
+        numbers: The arguments in ``forms`` that must be numbers, such as SECONDS.
     """
 
     def __init__(

@@ -143,9 +143,15 @@ class OtherOption:
 class OptionsFile:
     """The content of an options file, and the problems that were found in it.
 
-    ``rules`` and ``others`` are in the order of the file. ``path`` is None if bytes were read
-    instead of a file. GROUPCASEINSENSITIVE sets ``ignores_group_case``: names in groups then match
-    in upper or lower case.
+    Attributes:
+        groups: The groups that GROUP and HOST_GROUP lines define.
+        rules: The rules on who gets seats, such as INCLUDE, MAX and RESERVE, in the file's order.
+        others: The lines that are neither groups nor such rules, for example NOLOG and TIMEOUT, in
+            the file's order. Each is kept as its keyword and the text of its arguments.
+        ignores_group_case: Whether the file has ``GROUPCASEINSENSITIVE ON``, so that the names in
+            groups match in upper or lower case.
+        problems: The errors and warnings about the file's lines.
+        path: The file's path; None if its content was passed as bytes.
     """
 
     groups: tuple[OptionGroup, ...] = ()
