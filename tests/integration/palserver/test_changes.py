@@ -352,9 +352,13 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
 def test_the_backup_of_the_guide_has_the_seats(server):
     """Its folder does not exist yet, and the account has no shell."""
     assert server.start().take(for_s=3600).status == 201
-    # These come a moment later, and would then belong to root.
+    # These files come a moment later, and would then belong to root. SQLite writes to a -wal file
+    # only after it has made the -shm file and has set the owner of both.
     later = [server.state / name for name in ("history.db-wal", "events.db-wal")]
-    wait_until(lambda: all(path.exists() for path in later), "the history and the events")
+    wait_until(
+        lambda: all(path.exists() and path.stat().st_size for path in later),
+        "the history and the events",
+    )
     for path in (server.state, *server.state.iterdir()):
         os.chown(path, NOBODY, -1)
     type_upkeep("sqlite3", server)
