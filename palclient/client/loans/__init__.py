@@ -6,16 +6,16 @@ places, nor used by two programs that may not share it:
 
 1. A program uses a loan only while it holds the lock on the loan's file (`use.take_seat`). The
    lock ends with its process. A return needs the same lock, so no loan is returned while in use.
-2. A loan counts only for the user and computer that asked for it, and until an end that is counted
-   from the sending of the request. So it ends here before it ends at the servers (`SeatFile`).
+2. A loan is valid only for the user and computer that asked for it. The computer counts the loan's
+   time from the sending of the request, so the loan ends there before it ends at the servers.
 3. One request turns a lease into a loan, or a loan into a lease, so the seat is never free in
    between. Each such *change*, and each extension, gives the seat another id at the servers.
-4. The answer to a change may never come. So the files say what will be asked before it is sent,
-   and no lease relies on a seat that a master may have freed (the table in `changes`).
+4. The answer to a change may be lost. So each change is written to the loan's files before it is
+   sent, and no lease relies on a seat that a master may have freed (see the list in `changes`).
 5. A lease has one change at a time (`LeaseChange`), and the files of a loan have one writer
    (`StoredSeat.begin_change`).
 6. A program that is killed leaves its files unlocked. The next checkout of the feature finishes
-   what they say (`changes.settle_flow`).
+   the change that these files record (`changes.settle_flow`).
 
 docs/explanation/triad.md has these rules as B1 to B9. tests/property/test_passages.py runs this
 code with lost answers and killed programs.

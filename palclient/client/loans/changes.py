@@ -1,17 +1,21 @@
 """Make, extend and return loans, so that a seat is never both lent and given to somebody else.
 
-Each change gives the seats another id at the servers, and its answer may never come. So the files
-say what will be asked before it is sent, and no lease relies on seats that a master may have freed.
+Each of these changes gives the seats another checkout id at the servers, and the master's answer
+may be lost. So the client writes each change into the loan's files before it sends the request:
 
-    change          stored before the request        without an answer
-    new loan        a file without an answer         the next checkout or loan returns it
-    lease to loan   the same, and it stays locked    the lease takes the seats back (`TakeBack`)
-    extension       both ids, in the notes           the former end holds; the request is repeated
-    loan to lease   `is_returning`; it stays locked  the lease has one ttl; the request is repeated
-    return          `is_returning`                   the next checkout or loan repeats it
+- New loan: the loan's file is created without a grant. If no answer comes, the next checkout or
+  borrowing of the feature returns the loan.
+- A lease becomes a loan: the file is created without a grant, and stays locked. If no answer comes,
+  the lease takes its seats back (`TakeBack`).
+- Extension: the old and the new id are written to the ``.notes`` file. If no answer comes, the loan
+  keeps its former end, and the request is repeated.
+- A loan becomes a lease: the file is marked ``is_returning``, and stays locked. If no answer comes,
+  the request is repeated, and the lease is valid for at most one ttl without a renewal.
+- Return: the file is marked ``is_returning``. If no answer comes, the next checkout or borrowing of
+  the feature repeats the return.
 
-A program that is killed leaves the same files, unlocked, and no lease. `settle_flow` finishes what
-they say.
+If the program is killed meanwhile, the files remain but are unlocked. In a later program,
+`settle_flow` finishes the change that they record.
 """
 
 from __future__ import annotations
@@ -72,9 +76,9 @@ def borrow_flow(
 ) -> Flow[BorrowedSeat]:
     """Borrow seats for ``for_s`` seconds, and store the loan in a file.
 
-    If the lease ``record`` has a seat, that seat becomes the borrowed one, so the user does not
-    take a second. Without ``record``, a running lease that matches ``asked`` is used in the same
-    way. If that lease is on a loan already, the loan is extended.
+    ``record`` is a running lease whose seats become the borrowed seats, so that the user takes no
+    further seats from the pool. If ``record`` is None, a running lease that matches the request
+    ``asked`` is used, if there is one. If the lease already uses a loan, that loan is extended.
     """
     session, servers = call.session, _find_servers(call, policy)
     # A loan whose answer was lost may hold the very seat that is asked for now.
@@ -98,7 +102,10 @@ def _find_servers(call: FollowingCall, policy: RetryPolicy) -> LoanServers:
 
 
 def find_lease(leases: LeaseTable, asked: CheckoutRequest) -> LeaseRecord | None:
-    """Return a valid lease that matches ``asked``, so that its seats can become the loan."""
+    """Return a running lease whose seats can be borrowed for the request ``asked``, or None.
+
+    The lease must be valid, and have the same feature, count and holder as the request.
+    """
     now, wanted = monotonic(), (asked.feature, asked.count, asked.holder)
     # A lease that uses a loan comes last in this list: its loan would be extended.
     fitting = [
@@ -121,8 +128,9 @@ def _extend_own_loan(
 ) -> Flow[BorrowedSeat | None]:
     """Extend the loan that the lease ``record`` uses; return None if there is no loan to extend.
 
-    If the lease has an ordinary seat, and its user has an unused loan that fits, that loan is
-    extended. The lease then moves to it and gives its ordinary seat back.
+    A lease may have an ordinary seat while its user also has an unused loan of the same feature. In
+    that case the unused loan is extended, the lease moves to that loan, and the ordinary seat is
+    given back.
     """
     session = servers.session
     if isinstance(use := session.leases.find_use(record.id), BorrowedUse):
@@ -153,7 +161,10 @@ def _extend_own_loan(
 
 
 def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
-    """Move the lease ``record`` to the locked loan ``stored``; False if it has been checked in."""
+    """Move the lease ``record`` to the loan ``stored``, which the caller has locked.
+
+    Returns True on success, and False if the lease was checked in meanwhile.
+    """
     events = loans.move(session, record, stored)
     session.watch_moved(record.id, events or [])
     return events is not None
@@ -162,7 +173,11 @@ def _move(session: Session, record: LeaseRecord, stored: StoredSeat) -> bool:
 def _borrow(
     servers: LoanServers, request: BorrowRequest, record: LeaseRecord | None, change: LeaseChange
 ) -> Flow[BorrowedSeat]:
-    """Ask for a new loan, and store it. If the lease ``record`` has seats, they become the loan."""
+    """Ask the master for a new loan, and store the loan in a file.
+
+    If the lease ``record`` has seats from the servers, those seats become the borrowed seats.
+    ``change`` keeps other requests off that lease until the outcome is known.
+    """
     session, asked = servers.session, request.checkout
     if record is not None and session.leases.is_at_servers(record.id):
         request = replace(request, replaces=record.grant.id)
@@ -289,9 +304,9 @@ def end_loan_flow(
 ) -> Flow[None]:
     """End a loan that is about to run out, and give the lease ``record`` an ordinary seat.
 
-    Normally the borrowed seats become the lease's ordinary seats. That is not possible if other
-    programs share the loan, or the server is older than 0.4.0. Then the flow ``take_free_seat`` is
-    run, which checks out a free seat for the lease. Raises PalError.
+    Normally the borrowed seats become the lease's ordinary seats. This is impossible if other
+    programs share the loan, or if the server is older than 0.4.0. In these cases the function runs
+    the flow ``take_free_seat``, which checks out another seat for the lease. Raises PalError.
     """
     session = call.session
     use, former = _get_use(session, record), record.grant
@@ -315,9 +330,10 @@ def end_loan_flow(
 
 
 def _is_extended(stored: StoredSeat, loan_id: str) -> bool:
-    """Return whether the loan ``stored`` has been extended since its id was ``loan_id``.
+    """Return whether the loan ``stored`` has been extended since it had the id ``loan_id``.
 
-    An extension that was sent and has got no answer counts too.
+    Each extension gives a loan a new id. The result is also True while a request for an extension
+    is unanswered.
     """
     seat = stored.content
     return not isinstance(seat, str) and (seat.id != loan_id or bool(stored.read_extension()))
@@ -369,9 +385,10 @@ def return_unused(call: FollowingCall, stored: StoredSeat, policy: RetryPolicy) 
 
 
 def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
-    """Return a loan that the caller has locked, and remove its files.
+    """Give a loan back to the servers, and remove its files. The caller must hold its locks.
 
-    After an unanswered extension the servers may know it by either of two ids; both are returned.
+    An extension gives a loan a new checkout id. If an extension has got no answer, the servers may
+    know the old id or the new id, so both ids are given back.
     """
     seat, extension = stored.content, stored.read_extension()
     if isinstance(seat, str):
@@ -394,8 +411,8 @@ def _return_locked(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 def _return_used(servers: LoanServers, record: LeaseRecord, only_id: str = "") -> Flow[None]:
     """End the loan that the lease ``record`` uses; the lease keeps the seats and renews them.
 
-    If ``only_id`` is given, the loan is ended only while it still has this id. If an extension has
-    changed the id, ConfigError is raised.
+    Pass the loan's present id as ``only_id`` to leave the loan alone if it is extended meanwhile.
+    An extension changes the id, and this function then raises ConfigError.
     """
     session = servers.session
     with LeaseChange(servers, record) as change:
@@ -425,11 +442,14 @@ def _get_use(session: Session, record: LeaseRecord) -> BorrowedUse:
 
 
 def _leave_loan(servers: LoanServers, record: LeaseRecord, only_id: str) -> Flow[StoredSeat]:
-    """Take the lease ``record`` off its loan, as the first step of returning that loan.
+    """Make the lease ``record`` stop using its loan, as the first step of returning the loan.
 
-    From then on the lease is valid for at most one ttl without a renewal. The result is the loan's
-    files, locked. If the servers that lent the seat do not answer, PalError is raised and the lease
-    stays on the loan. With ``only_id``, the loan must still have this id.
+    Afterwards the lease must be renewed like an ordinary lease. The result is the loan's files,
+    which are locked for the caller.
+
+    Raises PalError, and leaves the lease on the loan, if the servers that lent the seat do not
+    answer. The same happens if ``only_id`` is given and an extension has changed the loan's id from
+    ``only_id``.
     """
     session, feature = servers.session, record.grant.feature
     use = _get_use(session, record)
@@ -457,9 +477,9 @@ def _take_from_lease(
 ) -> None:
     """Lock the loan ``stored`` for its return, and make ``record`` an ordinary lease again.
 
-    The lease is then valid for at most one ttl without a renewal. Raises ConfigError if another
-    program uses the loan, if the lease has ended, or if ``only_id`` is given and the loan was
-    extended since it had this id.
+    Like any ordinary lease, it then ends after one ttl unless it is renewed. Raises ConfigError if
+    another program uses the loan, or if the lease has ended. If ``only_id`` is given, it also
+    raises if an extension has changed the loan's id from ``only_id``.
     """
     if only_id and _is_extended(stored, only_id):
         raise ConfigError(f"The loan of {record.grant.feature} was extended meanwhile.")
@@ -484,8 +504,8 @@ def _take_from_lease(
 def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat: SeatFile) -> bool:
     """Put a lease back on its loan, after a request to return the loan has reached no master.
 
-    ``seat`` is the content that the loan's file had before it was marked as being returned. Returns
-    False if that content cannot be written back.
+    The loan's file was marked as being returned, and ``seat`` is its earlier content. Returns True
+    if that content is restored, and False if the file cannot be written.
     """
     try:
         if stored.content != seat:
@@ -506,11 +526,11 @@ def _resume_loan(session: Session, record: LeaseRecord, stored: StoredSeat, seat
 
 
 def settle_flow(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
-    """Reconcile the user's loan files of a feature with the servers; True if seats were freed.
+    """Bring the user's loan files of a feature in line with what the servers know.
 
-    Loans that the administrator has removed are marked as ended. Requests to borrow, extend or
-    return that got no answer earlier are finished. Whatever fails now is tried again at the next
-    checkout.
+    Loans that the administrator has removed are marked as ended. Earlier requests to borrow, extend
+    or return that got no answer are finished. A step that fails is left for the next checkout.
+    Returns True if any borrowed seats were given back to the servers.
     """
     servers, is_freed = LoanServers(session, policy), False
     try:
@@ -543,7 +563,10 @@ def _is_unfinished(stored: StoredSeat) -> bool:
 
 
 def _return_unfinished(servers: LoanServers, feature: str) -> Flow[bool]:
-    """Give back the loans whose borrowing or return got no answer; say whether there were any."""
+    """Give back the user's loans of a feature whose borrowing or return got no answer earlier.
+
+    Returns True if at least one loan was given back.
+    """
     is_freed = False
     for stored in filter(_is_unfinished, _read_seats_of(feature)):
         try:
@@ -576,9 +599,10 @@ def _end_removed(servers: LoanServers, feature: str) -> Flow[None]:
 
 
 def _end_now(seat_id: str, seat: SeatFile) -> SeatFile:
-    """Return a copy of the loan ``seat`` that ends now at the latest, if its id is ``seat_id``.
+    """Return a copy of the loan ``seat`` whose end is now, or its former end if that is earlier.
 
-    A loan with another id has been extended meanwhile, and is returned unchanged.
+    ``seat_id`` is the id of the loan that is to end. If ``seat`` has another id, an extension has
+    replaced that loan meanwhile, and ``seat`` is returned unchanged.
     """
     until = min(seat.until, wall_clock.read_clock())
     return replace(seat, until=until) if seat.id == seat_id else seat

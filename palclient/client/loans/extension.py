@@ -31,7 +31,10 @@ NO_MORE_S = 1.0
 
 
 def extend(servers: LoanServers, path: Path, request: BorrowRequest) -> Flow[BorrowedSeat | None]:
-    """Extend the loan in this file; None if the file is gone or damaged. Raises PalError."""
+    """Ask the master to extend the loan in the file ``path``, and return the extended loan.
+
+    Returns None if the file is gone or damaged. Raises PalError if the master grants no extension.
+    """
     stored, asked = StoredSeat(path, GONE), request.checkout
     try:
         yield from servers.wait_for_turn(stored.begin_change, asked.feature)
@@ -106,9 +109,9 @@ def _return_second_seat(servers: LoanServers, stored: StoredSeat) -> Flow[None]:
 def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
     """Finish an extension of the loan ``stored`` that was interrupted or got no answer.
 
-    An extension asks for a new checkout id, so the servers may hold the old id, the new one, or
-    both. This finds out which, keeps one in the loan's file, and gives the other back. The result
-    says whether an id was given back.
+    An extension gives a loan a new checkout id, so the servers may now hold a loan under the old
+    id, the new id, or both. This function stores the id that stays valid in the loan's file. If a
+    second loan may exist, it gives that loan back and returns True; otherwise it returns False.
 
     The caller must have called ``stored.begin_change()``. Raises PalError.
     """
@@ -127,10 +130,10 @@ def settle_extension(servers: LoanServers, stored: StoredSeat) -> Flow[bool]:
 def _repeat(
     servers: LoanServers, stored: StoredSeat, notes: LoanNotes, extension: Extension
 ) -> Flow[str]:
-    """Repeat an unanswered request to extend a loan, and store the result if it was granted.
+    """Repeat an unanswered request to extend a loan, and store the extension if it was granted.
 
-    If the master has made a separate, unwanted loan instead, the result is that loan's id, which
-    the caller must give back. Otherwise the result is "".
+    Normally the result is "". But the master may have made a second loan instead of extending the
+    first. The result is then the id of the second loan, which the caller must give back.
     """
     seat, now = stored.seat, wall_clock.read_clock()
     request = _make_request(seat, notes, extension, NO_MORE_S)
@@ -158,7 +161,7 @@ def _settle_file(path: Path, servers: LoanServers) -> Flow[None]:
 
 
 def _tell_leases(servers: LoanServers, path: Path) -> None:
-    """Give each lease that uses the loan in the file ``path`` the loan's new end, if it has one."""
+    """If the loan in the file ``path`` was extended, pass its new end to the leases that use it."""
     for use in servers.session.leases.list_uses():
         if isinstance(use, loans.BorrowedUse) and use.stored.path == path:
             loans.follow_extension(servers.session, use.record)

@@ -82,9 +82,10 @@ class _FileLock:
         self.file: BinaryIO | None = None
 
     def acquire(self, *, shared: bool = False) -> bool:
-        """Try to lock the file, and return whether that worked. A lock held before is released.
+        """Lock the file and return True, or return False if somebody else has locked it.
 
-        An exclusive lock is tried once. A ``shared`` lock is waited for, for 0.5 s at most.
+        Any lock that this object already holds is released first. An exclusive lock fails at once.
+        With ``shared``, this waits up to 0.5 s for an exclusive lock to be released.
         """
         self.release()
         try:
@@ -179,7 +180,10 @@ class StoredSeat:
         self.content = GONE
 
     def begin_change(self) -> bool:
-        """Lock the loan's files for writing and reread them; False if another writer has them."""
+        """Take the lock for writing the loan's files, read the loan's file again, and return True.
+
+        Returns False if another writer holds that lock.
+        """
         return self._acquire(self._change)
 
     def end_change(self) -> None:
@@ -187,7 +191,7 @@ class StoredSeat:
         self._change.release()
 
     def update(self, change: Callable[[SeatFile], SeatFile]) -> None:
-        """Pass the loan's file through ``change``, and write it back. Raises ConfigError.
+        """Replace the content of the loan's file by ``change(content)``. Raises ConfigError.
 
         Does nothing if the file is gone or unreadable, or if another writer has locked it.
         """
@@ -199,7 +203,10 @@ class StoredSeat:
             other.release()
 
     def take(self) -> bool:
-        """Lock the loan for exclusive use, and read its file again; False if it is in use."""
+        """Lock the loan for exclusive use, read its file again, and return True.
+
+        Returns False if another program or lease is using the loan.
+        """
         return self._acquire(self._use)
 
     def _acquire(self, lock: _FileLock, *, shared: bool = False) -> bool:
@@ -217,8 +224,9 @@ class StoredSeat:
     def share(self, group: str) -> bool:
         """Turn this program's exclusive lock on the loan into a lock that ``group`` can share.
 
-        ``group`` identifies the programs that may share the seat under DUP_GROUP. The lock is free
-        for a moment during the change; the result is False if another program took it then.
+        ``group`` identifies the programs that may share the seat under DUP_GROUP. Returns True if
+        this program still holds a lock. Returns False if another program took the loan in the
+        moment between the two locks.
         """
         file = self._use.file
         if file is None or not group:
@@ -231,9 +239,10 @@ class StoredSeat:
         return self.join(group)
 
     def join(self, group: str) -> bool:
-        """Share the lock on this loan with the programs that use it; return whether that worked.
+        """Take a shared lock on a loan that other programs are using; return True on success.
 
-        It works only if those programs belong to ``group``, which shares seats under DUP_GROUP.
+        ``group`` identifies the programs with which the caller may share a seat under DUP_GROUP.
+        The result is False if the loan's present users belong to another group.
         """
         if group and self._acquire(self._use, shared=True):
             self.group = group
@@ -246,7 +255,7 @@ class StoredSeat:
         return False
 
     def release(self) -> None:
-        """Unlock the seat and its files for other programs."""
+        """Release both locks of the loan: the lock for using it, and the lock for writing it."""
         self._use.release()
         self._change.release()
 
@@ -266,9 +275,9 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def new_file(content: SeatFile, notes: LoanNotes) -> StoredSeat:
-    """Create the files of a new loan, and return them with both of their locks held.
+    """Create the files of a new loan, and return them locked. Raises ConfigError.
 
-    No other program can use or rewrite the loan until they are released. Raises ConfigError.
+    No other program can use or rewrite the loan until the caller calls ``release()`` on the result.
     """
     stored = StoredSeat(get_directory() / f"{content.id}.json", content)
     with suppress(OSError):  # `write` reports it
@@ -299,7 +308,7 @@ def remove_leftovers() -> None:
 
 
 def read_seats() -> Iterator[StoredSeat]:
-    """Yield the borrowed seats of this user, by file name."""
+    """Yield each loan that this user has on this computer, in the order of the file names."""
     try:
         directory = get_directory()
     except ConfigError:

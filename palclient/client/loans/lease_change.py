@@ -13,13 +13,12 @@ from palclient.core.lease_table import LeaseRecord
 class LeaseChange:
     """Marks a lease as busy while its seat is being borrowed, or its loan extended or returned.
 
-    Each of these requests gives the seat a new checkout id. Until the master has answered, the
-    client cannot know whether the old or the new id holds the seat. So while the mark is set, other
-    such requests and ``refresh()`` wait, and the lease is not lost if a master says that the old id
-    is unknown.
+    Each of these requests gives the seat a new checkout id. Until the master answers, the client
+    cannot know which id holds the seat. While the lease is marked, ``refresh()`` and further such
+    requests therefore wait. The lease also stays valid if a master no longer knows the old id.
 
-    The mark is removed at the end of the ``with`` block, or when the work passed to
-    `finish_in_background` has ended. If ``record`` is None, no lease is marked.
+    `begin` sets the mark, unless ``record`` is None. The end of the ``with`` block removes the
+    mark, unless `finish_in_background` was called.
     """
 
     def __init__(self, servers: LoanServers, record: LeaseRecord | None) -> None:

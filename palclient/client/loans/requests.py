@@ -34,8 +34,9 @@ POLL_S = 0.02
 class LoanServers:
     """Sends the requests of one borrowing, extension or return to the master, under one deadline.
 
-    All requests together may take ``timeout_s`` seconds; with 0, each request asks each node once.
-    ``on_silence`` is called while no master answers, and ends the request by returning True.
+    All requests together may take ``timeout_s`` seconds. If that is 0, each request tries each
+    server once. ``on_silence`` is called while no master answers; if it returns True, the request
+    is given up.
     """
 
     def __init__(
@@ -99,10 +100,10 @@ class LoanServers:
     def repeat_later(
         self, attempt: Callable[[LoanServers], Flow[None]], end: Callable[[], None] = lambda: None
     ) -> None:
-        """Have the renewal thread repeat ``attempt`` until it succeeds, and then call ``end``.
+        """Have the renewal thread repeat the flow ``attempt`` until it succeeds; then call ``end``.
 
-        The repetition also stops, and ``end`` is called, when the client closes or has had no lease
-        for some seconds.
+        The renewal thread stops when the client closes, or has had no lease for some seconds. The
+        repetition then stops too, and ``end`` is still called.
         """
         if not self.session.is_foreign:
             self.session.submit(self._repeat(attempt, end))

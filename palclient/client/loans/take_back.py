@@ -25,9 +25,9 @@ NOT_RETURNED = "its loan must be returned before it can ask for a seat, and no m
 class TakeBack:
     """Turns a loan back into ordinary seats of a running lease.
 
-    A plain return of the loan would free the seats while the lease is still valid. So one request
-    ends the loan and asks for its seats. Until the answer comes, the loan's file is unusable and
-    locked, so that no other program returns the loan either.
+    Simply returning the loan would free the seats for other users while the lease still uses them.
+    So a single request both ends the loan and asks for its seats. The loan's files stay locked
+    until the master answers, so that no other program uses or returns the loan meanwhile.
     """
 
     def __init__(self, session: Session, record: LeaseRecord, stored: StoredSeat) -> None:
@@ -39,14 +39,18 @@ class TakeBack:
 
     @property
     def _is_wanted(self) -> bool:
-        """Whether the lease still wants the loan's seats as ordinary ones.
+        """Whether the lease still wants to take over the loan's seats as ordinary seats.
 
-        It does not if it was checked in, or has got another source or checkout id meanwhile.
+        This is False if the lease was checked in meanwhile, or has got another source or another
+        checkout id.
         """
         return self._session.leases.is_at_servers(self._record.id) and self.move.has_lease_id
 
     def attempt(self, servers: LoanServers) -> Flow[None]:
-        """End the loan, and remove its files. Raises PalError if no master answers."""
+        """Try once to end the loan at the servers, and then remove the loan's files.
+
+        If possible, the running lease keeps the loan's seats. Raises PalError if no master answers.
+        """
         if self._was_asked or not self._is_wanted or not (yield from self._ask(servers)):
             try:
                 yield from servers.give_back(self._seat.id, self._seat.feature)
@@ -60,9 +64,10 @@ class TakeBack:
         self._session.returns.requested.discard(self._seat.id)
 
     def _ask(self, servers: LoanServers) -> Flow[bool]:
-        """Ask the master to end the loan and give its seats to the lease; True if the loan ended.
+        """Ask the master to end the loan, and to grant its seats to the running lease.
 
-        If the result is False, the caller must give the loan back with a plain return.
+        Returns True if the master has ended the loan. Returns False if the loan may still exist;
+        the caller must then give it back with a separate request.
         """
         leases, record = self._session.leases, self._record
         ended = yield from self.move.send(servers.ask(self._request))
@@ -92,13 +97,20 @@ class TakeBack:
         return False
 
     def repeat_in_background(self, change: LeaseChange) -> None:
-        """Have the renewal thread repeat `attempt` until a master answers, and then call `end`."""
+        """Have the renewal thread keep trying to end the loan, until a master answers.
+
+        Afterwards the loan's files are unlocked. Until then, ``change`` keeps the lease from
+        starting another change of a loan.
+        """
         # A client that closes returns these ids, after it has ended its leases.
         self._session.returns.requested.add(self._seat.id)
         change.finish_in_background(self.attempt, self.end)
 
     def end(self) -> None:
-        """Unlock the loan's files. If the lease did not get the loan's seats, start its claim."""
+        """Unlock the loan's files after the attempt to turn the loan into ordinary seats.
+
+        If the lease did not get those seats, it becomes invalid and claims seats from the servers.
+        """
         must_claim = self._is_suspended or not self._is_done
         if must_claim and not self._session.is_foreign and self._is_wanted:
             # Before the files are unlocked: another program may then return the loan.

@@ -43,7 +43,8 @@ def list_borrowed_seats(verifier: Verifier | None) -> tuple[BorrowedSeat, ...]:
 def has_ended(stored: StoredSeat) -> bool:
     """Return whether a loan's time is over.
 
-    If a request to extend it has got no answer, the end that was requested must have passed too.
+    A request to extend the loan may have been granted although its answer was lost. In that case
+    the loan counts as over only after the end that the request asked for.
     """
     if not isinstance(stored.content, SeatFile) or wall_clock.read_clock() < stored.content.until:
         return False
@@ -70,13 +71,16 @@ def describe(verifier: Verifier | None, stored: StoredSeat) -> BorrowedSeat:
 
 
 def find_problem(verifier: Verifier | None, seat: SeatFile) -> str:
-    """Return why a borrowed seat cannot be used now, such as its end; empty if it can."""
+    """Return why a loan cannot be used now, for example that it has ended; "" if it is usable."""
     check = None if verifier is None else verifier.explain_untrusted
     return seat.explain_unusable(get_owner(seat), wall_clock.read_clock(), check)
 
 
 class BorrowedUse:
-    """One lease's use of a loan. ``stored`` holds the file lock that keeps other programs out."""
+    """One lease's use of a loan.
+
+    ``stored`` is the loan's files. They stay locked, so that no other program returns the loan.
+    """
 
     def __init__(self, stored: StoredSeat, record: LeaseRecord) -> None:
         self.stored = stored
@@ -155,7 +159,10 @@ def move_to_unused_loan(session: Session, record: LeaseRecord) -> None:
 
 
 def follow_extension(session: Session, record: LeaseRecord) -> bool:
-    """Give a lease the new end of its loan, if that was extended; return whether it was."""
+    """If the lease's loan was extended, make the lease last until the new end and return True.
+
+    Returns False if the lease uses no loan, or if the loan's file shows no usable extension.
+    """
     with session.family.loan_lock:
         use = session.leases.find_use(record.id)
         if not isinstance(use, BorrowedUse):
@@ -192,7 +199,10 @@ def move(session: Session, record: LeaseRecord, stored: StoredSeat) -> list[Even
 def _read_grant(
     session: Session, stored: StoredSeat, request: CheckoutRequest
 ) -> tuple[Grant, float]:
-    """Return the grant for a lease that uses a loan, and the loan's end in monotonic time."""
+    """Build a lease's grant from the loan ``stored``, without a server.
+
+    Returns the grant, and the monotonic time at which the loan ends.
+    """
     seat, now = stored.seat, monotonic()
     left_s = seat.until - wall_clock.read_clock()
     if session.verifier is not None:
@@ -208,9 +218,10 @@ def take_seat(
     *,
     besides: Collection[Path] = (),
 ) -> StoredSeat | None:
-    """Find, lock and return a loan that fits the request; None if there is none.
+    """Find, lock and return one of the user's loans that fits the request; None if none fits.
 
-    The files in ``besides`` are skipped. Why a loan is unusable is appended to ``reasons``.
+    Loan files whose paths are in ``besides`` are skipped. For each loan of the feature that cannot
+    be used, a sentence that says why is appended to ``reasons``.
     """
     for stored in (each for each in read_seats() if each.path not in besides):
         if isinstance(stored.content, SeatFile) and stored.content.feature != request.feature:

@@ -21,15 +21,16 @@ _READ_BYTES = 4096
 class FirstAndLastUse:
     """The stored times of the first and the last use of one local license or trial.
 
-    ``first_at`` and ``used_at`` are in seconds since 1970, or None if no use is known. The same
-    times are written to several files in the state folder. Damaged files are ignored.
+    The attributes ``first_at`` and ``used_at`` are in seconds since 1970, or None if no use is
+    known. Copies of both times are kept in one or more files in the state folder. Damaged files are
+    ignored.
 
     Args:
-        names: Each name gives one file. A trial has a name for each publisher's key, since releases
-            up to 0.3.0 look for those files.
-        trial: The name of one more file, which depends on no key. It keeps a trial from starting
-            again when the publisher changes keys.
-        since: A file with a first use before this time is ignored, as written under a wrong clock.
+        names: Texts that identify the license. A file is named after each text.
+        trial: For a trial, a text that identifies it without the publisher's key. One more file is
+            named after this text, so that a change of keys does not restart the trial.
+        since: The earliest plausible time of a first use. A file with an earlier time was written
+            while the clock was wrong, and is ignored.
     """
 
     def __init__(self, *names: str, trial: str = "", since: float = 0.0) -> None:
@@ -41,10 +42,11 @@ class FirstAndLastUse:
         self.used_at: float | None = None
 
     def read(self) -> dict[Path, tuple[float, float] | None]:
-        """Load ``first_at`` and ``used_at``: the earliest and the latest use in any stored file.
+        """Read the files that record the license's use, and set ``first_at`` and ``used_at``.
 
-        The result maps each file to its own first and last use, or to None if it has none. Raises
-        ConfigError if a file cannot be read, or was written by a newer palclient.
+        ``first_at`` becomes the earliest time in any file, and ``used_at`` the latest. The result
+        maps each file's path to the two times in that file, or to None if the file is missing or
+        damaged. Raises ConfigError if a file cannot be read, or was written by a newer palclient.
         """
         folder = find_state_directory("palclient") / "local"
         stored = {folder / name: _read_times(folder / name, self._since) for name in self._files}

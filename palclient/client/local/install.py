@@ -138,8 +138,8 @@ def remove_lines(target: str, choose: Callable[[LicenseFile], Collection[Feature
 def _taking_turns() -> Iterator[None]:
     """Hold the lock under which this user's programs change a license file, one at a time.
 
-    Of two programs that rewrite the file at once, one would lose its license. Without a state
-    folder, or after 10 s of waiting, the block runs without the lock.
+    If two programs rewrote the file at once, the license that one of them added would be lost. If
+    the lock cannot be created, or is not free within 10 s, the block runs without it.
     """
     with ExitStack() as stack:
         with suppress(OSError, ConfigError):
@@ -176,7 +176,11 @@ def _read_present(path: Path) -> LicenseFile:
 
 
 def _is_spent(new: LicenseFile, keys: tuple[bytes, ...], line: FeatureLine) -> bool:
-    """Return whether an installed line has surely ended, so that installing ``new`` may drop it."""
+    """Return whether the installed ``line`` has ended and can be dropped when ``new`` is installed.
+
+    An expired line is dropped only if it had also expired when ``new`` was issued. A used-up trial
+    is dropped if ``new`` licenses the same feature.
+    """
     # A clock that is ahead must not delete a paid license, so the publisher's date has to agree.
     issued = max(filter(None, map(find_issue_day, new.features)), default=date.min)
     is_replaced = any(each.name == line.name for each in new.features)

@@ -69,9 +69,10 @@ _NAMED_LIMIT = 10  # damaged lines in one message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalLicense:
-    """A line of a local license that may be used now, until ``ends_at`` in seconds since 1970.
+    """A line of a local license that may be used now.
 
-    If it is a trial, ``extension_s`` is how long further trials in the file will last after it.
+    ``ends_at`` is the line's end, in seconds since 1970. Further, unused trials of the feature may
+    follow a trial; ``extension_s`` is the number of seconds that they add after ``ends_at``.
     """
 
     line: FeatureLine
@@ -93,7 +94,7 @@ class LocalLicense:
     def last_day(self) -> date | None:
         """The last valid day in UTC; None if the license is permanent.
 
-        For a trial, this includes the days of unused trials that will follow it.
+        If this is a trial and further trials of the feature are installed, their days are included.
         """
         return _day_of(self.ends_at + self.extension_s - 1) if self.ends_at < inf else None
 
@@ -103,7 +104,10 @@ class LocalLicense:
         return bool(find_trial_days(self.line)) and self.uses.first_at is None
 
     def note_use(self) -> None:
-        """Record the time, so that a clock that is set back is noticed. Raises ConfigError."""
+        """Store the present time as the license's last use. Raises ConfigError.
+
+        The stored time lets a later checkout notice that the clock was set back.
+        """
         if self.ends_at < inf:
             # Record no time far beyond the license's end. That is enough to end it for good, and a
             # clock that is years ahead by mistake leaves no such date behind.
@@ -114,9 +118,11 @@ class LocalLicense:
 class _Objection(NamedTuple):
     """Why a line of a local license cannot be used.
 
-    ``cause`` is a short name such as "version", and ``why`` is the text for the error message. If
-    the line has expired, ``ended`` is its license. The caller then stores that the end was reached,
-    so that setting the clock back does not make the line valid again.
+    Attributes:
+        cause: A short name for the reason, such as "version".
+        why: The reason in words, for the error message.
+        ended: The line as a `LocalLicense` if it has expired; else None. The caller uses it to
+            store the time, so that setting the clock back does not make the line valid again.
     """
 
     cause: str
@@ -135,7 +141,10 @@ class LocalUse:
 
     @staticmethod
     def make_grant(found: LocalLicense, request: CheckoutRequest) -> tuple[Grant, float]:
-        """Return the grant for a lease on the license ``found``, and its end in monotonic time."""
+        """Build a lease's grant from the local license ``found``, without a server.
+
+        Returns the grant, and the monotonic time at which the license ends.
+        """
         now, at, line = monotonic(), wall_clock.read_clock(), found.line
         left_s = found.ends_at - at
         grant = Grant(
@@ -178,9 +187,10 @@ def begin_use(
     only: Kind = None,
     beside: str | None = None,
 ) -> LocalLicense:
-    """Return the license that `find_license` chooses, and store that it is being used now.
+    """Return a usable line for a feature in the license file ``path``, and record its use now.
 
-    For a trial that has not been used before, this starts its days. Raises LocalLicenseRefused.
+    For a trial, the first recorded use starts the trial period. The arguments are those of
+    `find_license`. Raises LocalLicenseRefused if no line can be used.
     """
     found = find_license(path, feature, version, keys, only=only, beside=beside)
     try:
@@ -307,7 +317,10 @@ def explain_damage(read: LicenseFile) -> str:
 
 
 def has_trial_ended(line: FeatureLine, keys: tuple[bytes, ...]) -> bool:
-    """Return whether a line of this publisher is a trial that this user has used up."""
+    """Return whether ``line`` is a trial that this user has used up.
+
+    The result is False if the line names a signer that is not among the publisher's ``keys``.
+    """
     signer = (read_sign(line.sign or "") or [b""])[0]
     if signer not in keys or explain_not_local(line):
         return False
@@ -385,9 +398,10 @@ def _judge_lines(
     keys: tuple[bytes, ...],
     at: float | None = None,
 ) -> Iterator[tuple[FeatureLine, LocalLicense | _Objection]]:
-    """Yield each line with the license that it gives, or with the reason why it gives none.
+    """Yield each of ``lines`` with a `LocalLicense` if it is usable, or else an `_Objection`.
 
-    A line that a SUPERSEDE line replaces stays usable until that newer line starts.
+    The lines are judged as of the time ``at``, or now if that is None. If a newer line with
+    SUPERSEDE replaces a line, the old line stays usable until the newer line's start date.
     """
     now = wall_clock.read_clock() if at is None else at
     superseding = find_superseding_lines(read.features)
@@ -464,6 +478,7 @@ def _find_record(line: FeatureLine, keys: tuple[bytes, ...]) -> FirstAndLastUse:
     if not find_trial_days(line):
         return FirstAndLastUse(line.sign or "")
     # Not by the signature: another file with a trial of this feature does not start it again.
+    # There is one name for each publisher's key, since releases up to 0.3.0 look for those files.
     names = (f"{key.hex()} {_name_trial(line)}" for key in keys)
     issued = find_issue_day(line)
     since = _start_of(min(issued, _EARLIEST_TRIAL)) - CLOCK_SLACK_S if issued else 0.0
