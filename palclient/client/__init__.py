@@ -12,32 +12,36 @@ A lease has one *source* at a time: seats of servers, a loan, a local license or
 uses a seat that somebody else has, and it has at most one seat at each cluster. While it moves to
 another cluster, its former seat stays taken until those servers get the return, or its ttl ends.
 
-1. A lease is in one table. All tables of a client share a lock, so a move is one step
-   (`Move.adopt`), and that step queues the return of the former seats.
-2. An id is noted for return before a request with it is sent. So a grant that nobody hears of,
-   or that comes too late, is returned (`Checkout.flow`, `Move`, `LeaseTable.begin_claim`).
+1. A lease is in exactly one lease table. All tables of a client share a lock, so `Move.adopt` moves
+   a lease atomically. Under the same lock it queues the return of the lease's former seats.
+2. Before a request for seats is sent, the client notes its checkout id. If the grant is lost or
+   comes too late, the client returns that id (`Checkout.flow`, `Move`, `LeaseTable.begin_claim`).
 3. Before a lease asks newly configured servers for a seat, it learns whether they are the servers
    that have its seat already (`following.choose_session`).
-4. `loans` says why a borrowed seat is in one place, and `core` why a lease ends before its seat.
+4. The package `loans` explains why a borrowed seat is never used twice. The package `core` explains
+   why a lease becomes invalid before the servers free its seat.
 
-A restart of the program must never help. So each thing that a client remembers has an end:
+A running program must recover from whatever a restarted program would recover from. So the client
+forgets or checks again each thing that it remembers:
 
-    what is remembered                  what ends it
-    the INI files and the CA file       a call that is about to fail; 4 s while a lease has no seat
-    a file that was in force            ten seconds after it has gone, if another file is valid
-    the route for new calls             a call or a lease that another route has served
-    a new route's cluster id or error   4 s for the id; the next try for the error (`Route.answer`)
-    which node is master, and its port  a failure of that node, or an answer with a later term
-    the cluster id and its term         another cluster id from two nodes, or from the only node
-                                        that answers (`Knowledge.is_superseded`)
-    the round trip, the size of a batch the next answers (`Topology`)
-    the licenses that servers sent      no end is needed: each answer names its license by digest
-    the features that servers proved    nothing; they only say who may confirm a return
-    why a lease got no seat             its next claim: within 7 s, or a minute on the trial
-    a return that nobody confirmed      the longer of a minute and the ttl
-    a session without leases            8 newer sessions without leases (`open_session`)
-    a client behind ``checkout``        128 newer ones; its leases go on
-    connections, addresses, proxies     see the package ``transport``
+- The INI files and the CA file are read again before an operation fails, and every 4 s while a
+  lease has no seat.
+- An INI file that has gone stays in force for ten seconds. Then another valid file replaces it.
+- New operations switch to a changed route once that route has served an operation or a lease.
+- The cluster id of a changed route is kept for 4 s. A failure to get that id is kept until the next
+  try (`Route.answer`).
+- Which node is master, and its port, are kept until that node fails or an answer has a later term.
+- The cluster id and its term are replaced when two nodes report another cluster id, or when the
+  only node that answers does (`Knowledge.is_superseded`).
+- The measured round trip time and the size of a batch follow the latest answers (`Topology`).
+- Licenses that servers have sent cannot become stale, since each answer names its license's digest.
+- The features that servers have proved are kept. They only decide who may confirm a return.
+- The reason why a lease got no seat is replaced at its next claim. That comes within 7 s, or within
+  a minute for a lease on the trial.
+- An unconfirmed return is repeated for a minute, or for one ttl if that is longer.
+- Only the latest 8 sessions without leases are kept (`open_session`).
+- Only the latest 128 clients of ``palclient.checkout`` are kept. The leases of older ones go on.
+- The package ``transport`` says how long connections, addresses and proxies are kept.
 
 The decisions are in `core`, threads and event loops in `runtime`, and sockets in `transport`.
 

@@ -22,10 +22,14 @@ from palclient.transport import is_urgent
 
 
 def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[None]:
-    """Add to ``error.advice`` the likely cause of a failed request, if it is on this computer.
+    """Add to ``error.advice`` the likely cause of a failed request, if that is on this computer.
 
-    The cause may be a wrong entry of SERVERNAME, a user's INI file that overrides the site-wide
-    one, or a malformed access key. For a full pool, it may be that this process holds seats itself.
+    The causes that are looked for are:
+
+    - a wrong entry of SERVERNAME;
+    - a user's INI file that overrides the site's file;
+    - a malformed access key;
+    - a pool that is full while this process itself holds some of its seats.
     """
     config = settings.config or route.config
     if isinstance(error, TriadUnavailable):
@@ -42,11 +46,11 @@ def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[Non
 
 
 def describe_redirect(former: Route, settings: Settings, why: PalError | str | None = None) -> str:
-    """Return a message on why the client keeps its route ``former`` though its settings changed.
+    """Return a message that explains why the client has not switched to its changed settings.
 
-    ``why`` is the reason to give: a phrase, or the error of the newly configured servers. By
-    default it is the last error of these servers. The result is empty if the settings are valid and
-    still name the servers of ``former``.
+    ``former`` is the route that the client still uses. ``why`` is the reason to put into the
+    message; without it, the last error of the newly configured servers is used. The message is
+    empty if the settings are valid and still lead to the servers of ``former``.
     """
     route = settings.route
     kept = f"The former settings stay in force: {settings.error}\n" if settings.error else ""

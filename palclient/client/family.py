@@ -23,17 +23,20 @@ from palclient.values import replace
 class Family:
     """The sessions of a client, and the listeners, counts, locks and routes that they share.
 
-    A client begins with one session. It gets another when its settings lead to other servers, since
-    each lease stays with the former servers until the new ones give it a seat. The sessions close
-    together. All clients behind ``palclient.checkout`` have one family.
+    A client begins with one session. When its settings name other servers, it opens a second
+    session for them. The first session stays open, because its leases move only when the new
+    servers give them seats. Closing the client closes all its sessions. The clients that
+    ``palclient.checkout`` creates all share one family.
 
     Attributes:
-        sessions: The ``Session`` objects; their type is not named, since it imports this module.
-        new_follower: Makes the ``Follower`` of a session.
-        lock: The lock of all tables, so that a lease moves between two of them in one step.
+        sessions: The ``Session`` objects. They are typed ``Any`` to avoid a circular import.
+        new_follower: Makes a session's ``Follower``, which reads the settings again on failures.
+        lock: The one lock of all sessions' lease tables. Under it, a lease moves from one table to
+            another atomically.
         loan_lock: Held while a lease looks for a borrowed seat.
-        changed: Notified at every event, for ``wait_lost``. Its lock is ``changing``.
-        watchers: Called at every event; they must not block.
+        changed: A condition variable that is notified at every event; ``wait_lost`` waits on it.
+        changing: The lock of ``changed``.
+        watchers: Functions that are called at every event; they must not block.
     """
 
     def __init__(
@@ -64,7 +67,7 @@ class Family:
         logs.register()
 
     def list_routes(self) -> list[Route]:
-        """Return the routes that are in use."""
+        """Return the client's routes that a session or another object still refers to."""
         return [route for each in self._routes.valuerefs() if (route := each()) is not None]
 
     def find_route(
@@ -78,10 +81,16 @@ class Family:
     ) -> Route:
         """Return the route for a configuration, creating it if needed. Blocks; raises ConfigError.
 
-        Equal settings give the same object, so comparing routes with ``is`` tells whether settings
-        have changed. ``former`` is the route used so far: its access key is kept if ``config`` has
-        the same servers and a malformed key. With ``warns``, ignored settings are reported. With
-        ``checks``, an unusable file of trusted certificates is an error.
+        Equal settings give the same `Route` object, so callers detect a change with ``is``.
+
+        Args:
+            config: The settings that were just read.
+            connector: Creates the transport of a new route.
+            former: The route used until now, or None. If ``config`` names the same servers but its
+                access key is malformed, the access key of ``former`` is used instead.
+            warns: Whether to warn of settings in ``config`` that are ignored.
+            checks: Whether an unusable file of trusted certificates raises ConfigError here,
+                instead of making each request fail later.
         """
         address = connector.find_address(config)
         if config.key_warning and former is not None and former.address == address:
@@ -102,7 +111,10 @@ class Family:
             return self._routes.setdefault(name, route)
 
     def renew_route(self, route: Route) -> Route:
-        """Return a route with the settings of ``route`` that knows no master or cluster id yet."""
+        """Replace ``route`` by a copy that knows no master or cluster id, and return the copy.
+
+        This lets the client start afresh when another cluster answers under the same server names.
+        """
         name = _name_route(route.address, route.config)
         with self.lock:
             if (latest := self._routes.get(name, route)) is route:
@@ -121,10 +133,11 @@ class Family:
                 session.note_new_cluster()
 
     def report(self, event: Event, concerns: Callable[[Any], bool] | None = None) -> None:
-        """Log an event, and pass it to the listeners. Does not block.
+        """Log an event, and pass it to the ``on_event`` listeners. Does not block.
 
-        An event such as a change of master belongs to no single lease. For such an event,
-        ``concerns`` takes a session and returns whether the listeners of its leases get the event.
+        Pass ``concerns`` for an event that belongs to no single lease, such as a change of master.
+        It is called with a session. If it returns True, the listeners of that session's leases get
+        the event.
         """
         logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
         self.wake_waiters()
@@ -149,7 +162,7 @@ class Family:
                 route.close()
 
     def forget(self) -> None:
-        """In a forked child: drop the parent's connections, and replace its condition variable."""
+        """In a forked child, drop the inherited connections and replace the condition variable."""
         self.changing = new_lock()
         self.changed = threading.Condition(self.changing)
         for route in self.list_routes():

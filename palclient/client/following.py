@@ -1,15 +1,17 @@
-"""Follow the settings when a call is about to fail, or a lease gets no seat.
+"""Switch to the servers that the INI files name now, when the present servers fail.
 
-Calls (`FollowingCall`) and leases (`Follower`) take the same step, `look`: read the settings, and
-if they have changed, ask the master that they name for its cluster id.
+`FollowingCall` does this for an operation that is about to fail, such as a checkout. `Follower`
+does it for leases that get no seat. Both read the settings again. If the settings have changed,
+`look` asks the newly configured master for its cluster id:
 
-- The same cluster has the same seats, under whatever names. So the session only takes the new
-  route, and its leases, loans, returns and running requests go on over it.
-- Another cluster gets a session of its own. A call is repeated there. A lease asks there for a
-  seat, and leaves its former servers only when it has that seat.
+- The same cluster id means the same servers under other names. The session switches to the new
+  route, and keeps its leases, loans, returns and running requests.
+- Another cluster id means other servers, which get a session of their own. A failed operation is
+  repeated there. A lease asks there for a seat, and leaves its former servers only once it has that
+  seat.
 
-The cluster id comes before any request for a seat, which would otherwise take a second seat of the
-same pool.
+The cluster id is asked for first, because a lease that simply asked the same servers for a seat
+under their new names would take a second seat of the same pool.
 """
 
 from __future__ import annotations
@@ -56,11 +58,13 @@ MOST_FOLLOWED = 3
 
 
 class Lead(NamedTuple):
-    """The session that a client is to use after reading its settings, and that cluster's id.
+    """Where a client's settings lead: the session for the configured servers, and their cluster id.
 
-    ``unlicensed`` lists the features of the client's leases for which these servers have shown no
-    signed license. Any server can claim a cluster id, so a lease of such a feature does not count
-    as having its seat there, even if its grant has the same id.
+    ``cluster`` is empty if the client stays with its present session.
+
+    ``unlicensed`` guards against a server that falsely reports the cluster id of a lease's grant.
+    It lists the features of such leases for which the server could not show a signed license. These
+    leases are not treated as having a seat at that server.
     """
 
     session: Session
@@ -77,8 +81,10 @@ class Lead(NamedTuple):
 def look(session: Session, settings: Settings, timeout_s: float, since: float) -> Flow[Lead]:
     """Return the session for the servers that ``settings`` name now.
 
-    This is `choose_session`, except that it stays with ``session`` if the new settings would turn
-    TLS off, or if no master answers at the new servers. The first such failure to answer is logged.
+    ``session`` is the session in use. It is returned unchanged if the new settings would turn TLS
+    off, or if the new servers have no master that answers within ``timeout_s``. A missing master is
+    logged once. If the new servers have already failed to answer after the monotonic time
+    ``since``, they are not asked again.
     """
     route = settings.route
     if route is None or not session.route.may_lead_to(route):
@@ -95,13 +101,14 @@ def look(session: Session, settings: Settings, timeout_s: float, since: float) -
 def choose_session(
     session: Session, settings: Settings, route: Route, timeout_s: float, since: float = inf
 ) -> Flow[Lead]:
-    """Return the session through which the client is to reach the servers of ``route``.
+    """Return the session through which the client is to reach the servers of the new ``route``.
 
-    Their master is asked for its cluster id. If that is the cluster of ``session``, then
-    ``session`` switches to ``route``. Otherwise ``route`` gets a session of its own.
+    The master on ``route`` is asked for its cluster id. If it is the cluster id of the present
+    ``session``, that session normally switches to ``route`` and is returned. Otherwise the result
+    is a separate session for ``route``.
 
-    Raises TriadUnavailable if no master answers. If an earlier request for the id has failed after
-    the time ``since``, its error is raised and no new request is sent.
+    Raises TriadUnavailable if no master answers. If these servers have already failed to answer
+    after the monotonic time ``since``, that error is raised again without a new request.
     """
     if route is session.route:
         return Lead(session)
@@ -130,8 +137,8 @@ def choose_session(
 def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
     """Ask the master on a route for its cluster id, or reuse an answer of the last 4 s.
 
-    Raises TriadUnavailable if no master answers. If an earlier request for the id has failed after
-    the time ``since``, its error is raised and no new request is sent.
+    Raises TriadUnavailable if no master answers. If these servers have already failed to answer
+    after the monotonic time ``since``, that error is raised again without a new request.
     """
     answer, now = route.answer, monotonic()
     if answer is None or not (_is_serving(route) or answer.at > since):
@@ -156,9 +163,10 @@ def _is_serving(route: Route) -> bool:
 
 
 def take_new_key(record: LeaseRecord) -> Flow[bool]:
-    """Read a lease's settings again; return True if the lease now uses a new access key.
+    """Read a lease's settings again, and switch the lease to a changed access key.
 
-    If other settings, such as the servers, have changed too, the lease is left as it is.
+    Returns True if the lease has switched. If the servers or other settings have changed as well as
+    the key, the lease is left as it is and the result is False.
     """
     session, settings = record.origin.session, record.origin.settings
     yield from settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
@@ -191,15 +199,15 @@ def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow
 
 
 class FollowingCall:
-    """Runs an operation such as a checkout; if it fails, repeats it with changed settings.
+    """Runs an operation such as a checkout, and repeats it if it fails and the settings changed.
 
     Attributes:
-        session: The session whose servers are asked now.
+        session: The session whose servers the operation asks now.
         limits: The time that the operation has left.
-        record: The lease that the operation is about, if any. If the operation switches to another
-            session of the cluster that has the lease's seat, the lease moves there too.
-        may_go: Takes the id of a newly configured cluster, and returns whether the operation may be
-            repeated there. None allows every cluster.
+        record: The lease that the operation works on, or None. If the changed settings lead to the
+            cluster that already holds this lease's seat, the lease moves to the new session too.
+        may_go: Is called with the cluster id of newly configured servers, and returns whether the
+            operation may be repeated at those servers. None allows all servers.
     """
 
     def __init__(
@@ -221,9 +229,10 @@ class FollowingCall:
         self._asked = session.route
 
     def on_silence(self) -> bool:
-        """Return whether to stop waiting for the present servers, and try newly configured ones.
+        """Return True to stop waiting for the present servers and try newly configured ones.
 
-        This is called while no master answers. It also starts a background read of the INI files.
+        A request calls this repeatedly while no master answers it; False lets the request keep
+        trying. This method also starts to read the INI files again in the background.
         """
         if self._settings.may_leave(self.session.route):
             self.session.follower.start(self._settings)
@@ -238,7 +247,11 @@ class FollowingCall:
         return self._has_left
 
     def run(self, ask: Callable[[FollowingCall], Flow[Result]]) -> Flow[Result]:
-        """Run the request ``ask``. If it fails and the settings have changed, run it again."""
+        """Run the flow ``ask``, and return its result.
+
+        If the servers fail or refuse, the settings are read again. If the settings have changed and
+        time is left, ``ask`` runs again with the new settings.
+        """
         first, began, limits = self.session.route, monotonic(), self.limits
         # A timeout of 0 asks each server once, however long that takes.
         ends_at = began + limits.timeout_s + limits.wait_s if limits.timeout_s else inf
@@ -267,10 +280,11 @@ class FollowingCall:
             )
 
     def _follow(self, timeout_s: float, asked_at: float) -> Flow[bool]:
-        """Read the settings after a failed request; return whether to repeat the request.
+        """Read the settings again after a failed request; return True to repeat the request.
 
-        If the settings name other servers that answer, ``self.session`` becomes their session.
-        ``asked_at`` is when the failed request began.
+        If the settings now name other servers whose master answers, ``self.session`` is set to the
+        session for those servers. ``asked_at`` is the monotonic time at which the failed request
+        began.
         """
         session, settings, record, began = self.session, self._settings, self.record, monotonic()
         has_left, self._has_left = self._has_left, False
@@ -290,8 +304,9 @@ class FollowingCall:
     def _explain(self, error: PalError, asked_at: float) -> Flow[PalError]:
         """Return the error to raise for a failed operation, with advice about the settings added.
 
-        Usually that is ``error``. But if the settings now name other servers, and these have failed
-        too since the time ``asked_at``, the error of the new servers is returned.
+        ``error`` is the failure of the request that began at ``asked_at``, and is usually the
+        result. But the settings may name other servers by now. If those servers have failed to
+        answer since ``asked_at``, their error is the result instead.
         """
         former, settings = self.session.route, self._settings
         route = settings.route
@@ -313,9 +328,10 @@ class FollowingCall:
 class Follower:
     """Reads the settings again while a session's servers fail, and moves leases to new servers.
 
-    It runs on the session's renewal thread, as long as a lease gets no seat or the application
-    waits for an answer. Each lease has settings of its own. The attribute ``settings`` is for
-    unanswered returns, whose leases are gone: it holds the settings that the session used last.
+    It runs on the session's renewal thread, while a lease gets no seat or a request gets no answer.
+    For a lease, it reads the settings with which that lease was checked out. A background request,
+    such as a return, may have no lease. For such a request it reads the attribute ``settings``,
+    which holds the settings that the session used last.
     """
 
     def __init__(self, session: Session) -> None:
@@ -348,14 +364,15 @@ class Follower:
                     self._wake = run.wake
 
     def note_unanswered(self) -> bool:
-        """Start a read of the settings, since a background request such as a return got no answer.
+        """Read the settings again in the background, because a background request got no answer.
 
-        Nothing is read if the client's new checkouts already go to other servers. The result is
-        always False, which tells the unanswered request to keep trying.
+        This is the ``on_silence`` callback of requests such as renewals and returns. It always
+        returns False, which tells the request to keep trying.
         """
         settings = self.settings
         if settings is not None and not settings.is_fixed and self._wake is None:
             route = settings.route
+            # No read is needed if the client's new checkouts already go to other servers.
             if route is None or route is self._session.route or route is not settings.current:
                 self.start(settings)
         return False
@@ -379,7 +396,10 @@ class Follower:
                 self._wake = None
 
     def _list_waiting(self) -> dict[Settings, list[LeaseRecord]]:
-        """Return the settings that must be read again, each with its leases that get no seat."""
+        """Return a map from each `Settings` that must be read again to its leases that lack a seat.
+
+        The list of leases is empty for settings that only an unanswered request wants read.
+        """
         leases = self._session.leases
         for record in self._waiting:
             if not leases.lacks_seat(record):
@@ -402,9 +422,11 @@ class Follower:
             move.close()
 
     def _follow(self, settings: Settings, records: list[LeaseRecord], since: float) -> Flow[float]:
-        """Read ``settings`` again; if they name other servers, try to move ``records`` there.
+        """Read ``settings`` again; if they name other servers, move the leases ``records`` there.
 
-        Returns how many seconds may pass at most before this is tried again.
+        A lease moves only if those servers give it a seat. Servers that have already failed to
+        answer after the monotonic time ``since`` are not asked again. The result is the longest
+        pause, in seconds, that the caller may make before the next try.
         """
         session = self._session
         yield from settings.read_flow(READ_S)
@@ -422,8 +444,8 @@ class Follower:
     def _move_leases(self, lead: Lead, records: list[LeaseRecord]) -> Flow[float]:
         """Ask the servers of ``lead.session`` for a seat for each lease in ``records``.
 
-        Returns within how many seconds they must be asked again, so that no lease loses its place
-        in their queue. That is infinite if no lease is in a queue.
+        A lease that waits in their queue loses its place unless it asks again in time. The result
+        is the number of seconds until the next such request is due, or infinity if no lease waits.
         """
         leases, pause_s, denials = self._session.leases, inf, dict[object, PalError]()
         for record in filter(leases.lacks_seat, records):
@@ -444,7 +466,10 @@ class Follower:
         return pause_s
 
     def _ask(self, record: LeaseRecord, target: Session) -> Flow[PalError | None]:
-        """Ask ``target`` once for a seat, and move the lease there. Returns the error, or None."""
+        """Ask the servers of ``target`` for a seat for a lease, and move the lease to that seat.
+
+        Returns None on success, or else the error of those servers.
+        """
         origin, move = record.origin, self._moves.get(record.id)
         if move is None or move.target is not target:
             self._stop_moving(record, origin.redirect_error)

@@ -15,7 +15,8 @@ from palclient.runtime.event_dispatch import AnyDispatcher
 class Listeners:
     """The ``on_event`` callbacks of a client and of its leases.
 
-    The dispatcher, which calls them on a thread or event loop, is created with the first callback.
+    A dispatcher calls them on a separate thread or on an event loop. It is created only when the
+    first callback is registered.
     """
 
     def __init__(
@@ -36,17 +37,22 @@ class Listeners:
         return 0 if self._dispatcher is None else self._dispatcher.dropped
 
     def bind(self, listener: Listener | None = None) -> Listener | None:
-        """Return ``listener``; for an ``AsyncClient``, tie it to the running event loop first.
+        """Prepare a lease's ``listener`` for `add`, and return it.
 
-        That loop also becomes the one on which the client's own ``on_event`` is called, even if
-        ``listener`` is None. So call this on the application's thread, not on the renewal thread.
+        For an ``AsyncClient``, this notes the running event loop. Both ``listener`` and the
+        client's own ``on_event`` will be called on that loop, so call this method from the
+        application's thread. With None, only the loop for the client's ``on_event`` is updated.
         """
         if listener is None and self._dispatcher is None:
             return None
         return self._get_dispatcher().bind(listener)
 
     def add(self, lease_id: str, listener: Listener, origin: object) -> None:
-        """Register a listener from `bind` for one lease's events, until the lease is returned."""
+        """Send the events of one lease to ``listener``, until the lease is returned.
+
+        ``listener`` must be a result of `bind`. ``origin`` is the lease's `Origin`, which tells in
+        which session the lease is.
+        """
         self._of_leases[lease_id] = listener, origin
 
     def remove(self, lease_id: str) -> None:
@@ -54,7 +60,10 @@ class Listeners:
         self._of_leases.pop(lease_id, None)
 
     def deliver(self, event: Event) -> None:
-        """Queue an event for the listeners of the client and of its lease. Does not block."""
+        """Queue an event for the client's listener and for the listener of the event's lease.
+
+        Does not block.
+        """
         for listener in tuple(self.inner):
             listener(event)
         if self._dispatcher is not None:
@@ -96,14 +105,14 @@ class Tally:
         self.renewals = 0
 
     def add(self, *, checkouts: int = 0, failovers: int = 0, spent_s: float = 0.0) -> None:
-        """Add these amounts to the counts."""
+        """Add to the client's counts of checkouts, failovers, and seconds spent in requests."""
         with self._lock:
             self.checkouts += checkouts
             self.failovers += failovers
             self.spent_s += spent_s
 
     def time_flow(self, flow: Flow[Result]) -> Flow[Result]:
-        """Run the flow, and add its duration to ``spent_s``."""
+        """Run ``flow`` and return its result; add the seconds that it took to ``self.spent_s``."""
         began = monotonic()
         try:
             return (yield from flow)

@@ -23,7 +23,8 @@ class NameLog:
     def check_silent(self, findings: Iterable[IdentityFinding]) -> None:
         """Warn of SERVERNAME entries that do not answer and are probably misspelled or outdated.
 
-        These are the ``findings`` in which the rest of the triad knows that server by another name.
+        ``findings`` are the differences between SERVERNAME and what the servers report. One is
+        logged only if the servers that answer list the missing server under another name.
         """
         self._write(each for each in findings if each.mismatch is Mismatch.OTHER_NAME)
 

@@ -17,10 +17,10 @@ CHECKIN_S = 2.0
 
 
 class Returns:
-    """Sends the returns of one session's seats, and reports them as ``Returned`` events.
+    """Gives the seats of one session back to the servers, and reports ``Returned`` events.
 
-    ``keep_trying`` starts the renewal thread, which repeats the returns that no master confirmed. A
-    session without servers sends nothing.
+    The callback ``keep_trying`` starts the renewal thread, which repeats each return until a master
+    confirms it. With ``has_servers=False``, no request is ever sent.
     """
 
     def __init__(
@@ -46,17 +46,22 @@ class Returns:
     def are_pending(self) -> bool:
         """Whether a closing session still has seats to return, and time left to return them.
 
-        Checkouts that the closing has interrupted count too, since a master may have granted them.
+        A checkout that was still running when the session closed counts as having seats, because
+        its grant may be on the way.
         """
         is_left = self._has_servers and bool(self.requested or self._leases.returns)
         return is_left and monotonic() < self.until
 
     def send(self, lease_id: str) -> Flow[ReturnResult]:
-        """Ask the master to take one lease back, for at most ``CHECKIN_S``."""
+        """Ask the master to free the seats of one checkout id, trying for at most 2 s."""
         return give_back((lease_id,), self._context, now=monotonic(), timeout_s=CHECKIN_S)
 
     def finish(self, lease_id: str, checkout_id: str, *, is_confirmed: bool = False) -> None:
-        """Report a lease's ``Returned`` event; unless ``is_confirmed``, queue its return again."""
+        """Report the ``Returned`` event of the lease ``lease_id``.
+
+        ``is_confirmed`` says that a master has confirmed the return. If it is False, the renewal
+        thread will return ``checkout_id``, the id under which the servers know the lease.
+        """
         if not is_confirmed:
             self.give_up(checkout_id)
         self._report(Returned(lease_id=lease_id, confirmed=is_confirmed))

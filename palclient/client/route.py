@@ -36,8 +36,11 @@ UNSET = Config(servername=parse_servername("1@unset.invalid"), source="", trail=
 class Address(NamedTuple):
     """The settings of a route, except its access key. Equal addresses lead to the same servers.
 
-    ``trusted`` is False without TLS, True for the system's certificates, an SSL context, or the
-    path of a CA file. ``ca_content`` is the digest of that file, and empty if it cannot be read.
+    Attributes:
+        trusted: Which TLS certificates are trusted. It is True for the system's certificates, an
+            SSL context, or the path of a CA file. False means that TLS is off.
+        ca_content: The digest of the CA file. It is empty if the file cannot be read, and None if
+            no CA file is used.
     """
 
     servername: ServerName
@@ -58,12 +61,11 @@ class MasterAnswer(NamedTuple):
 class Route:
     """Sends requests to the servers of one configuration, and keeps what is known about them.
 
-    A route wraps a transport, and adds the access key to the requests. So a key is sent only to the
-    servers that were configured together with it. A client without configured servers has a
-    placeholder route (`UNSET`) without a transport.
+    A route wraps a transport, and adds the configuration's access key to requests. A client without
+    a SERVERNAME has a placeholder route, which has no transport and sends nothing.
 
-    ``answer`` is the result of the latest request for these servers' cluster id. A client sends
-    that request when its settings have changed to this route.
+    When a client's settings change to this route, the client first asks the route's master for its
+    cluster id. The attribute ``answer`` holds the latest result of that request, or None.
     """
 
     def __init__(
@@ -115,8 +117,9 @@ class Route:
     def new_context(self, *, is_isolated: bool = False) -> RequestContext:
         """Return a ``RequestContext`` for sending requests over this route.
 
-        Set ``is_isolated`` for a request that is about no feature. If the client has publisher
-        keys, the answers then do not update its view of the master, term and cluster id.
+        With ``is_isolated``, a client that checks signatures does not learn the master, term or
+        cluster id from the answers. Set it for requests that name no feature, such as ``status()``;
+        `isolate` says why.
         """
         context = RequestContext(
             knowledge=self.knowledge, policy=self._policy, random=draw_random, via=self
@@ -131,6 +134,7 @@ class Route:
     def exchange(self, call: Call, wakeup: Nudged) -> AnyExchange:
         """Prepare an HTTP request, and add the access key to a checkout, loan or usage request."""
         assert self._transport is not None
+        # The key is the route's own, so it goes only to the servers that were configured with it.
         request, key = call.request, self.config.access_key
         if key is not None and (request.method == "PUT" or request.target.startswith("/v1/usage")):
             call = replace(call, request=replace(request, headers=(*request.headers, key.header)))
@@ -142,7 +146,7 @@ class Route:
             self._transport.drop_connections()
 
     def forget(self) -> None:
-        """In a forked child: release the parent's connections."""
+        """In a forked child, drop the inherited connections without disturbing the parent's use."""
         if self._transport is not None:
             self._transport.forget()
 
@@ -155,10 +159,11 @@ class Route:
 def isolate(context: RequestContext) -> RequestContext:
     """Return a copy of ``context`` whose answers do not update the known master, term or cluster.
 
-    Use it for requests about no feature, such as a usage report. Any server with a license from the
-    publisher, for whatever feature, can sign the answer to such a request. A false term in that
-    answer could make the client ignore the real master. A client without publisher keys checks no
-    signatures, and gets ``context`` back unchanged.
+    Use it for a request that names no feature, such as a usage report. The signature on such an
+    answer proves only that the server has some license of the publisher, perhaps for another
+    product. If that server reported a falsely high term, the client would ignore its real master.
+
+    A client without publisher keys checks no signatures, so it gets ``context`` back unchanged.
     """
     if context.via.verifier is None:
         return context
@@ -168,12 +173,15 @@ def isolate(context: RequestContext) -> RequestContext:
 
 
 def draw_random() -> float:
-    """Return a random number in [0, 1) from ``os.urandom``, which no forked child repeats."""
+    """Return a random number in [0, 1).
+
+    It comes from ``os.urandom``, so that forked children do not all draw the same numbers.
+    """
     return int.from_bytes(os.urandom(6)) / 2**48
 
 
 class Connector:
-    """Creates a client's transports, from its arguments ``tls`` and ``transport``."""
+    """Creates a client's HTTP transports, as its ``tls`` and ``transport`` arguments specify."""
 
     def __init__(
         self,
@@ -218,7 +226,11 @@ class Connector:
         return SignedTransport(sender, verifier)
 
     def list_unused(self, config: Config) -> Iterator[str]:
-        """Yield a warning for a CA file or proxy that the application's ``transport=`` ignores."""
+        """Yield a warning for each TLS or proxy setting that has no effect.
+
+        A CA file, an SSL context and a proxy have no effect if the application has passed its own
+        ``transport=``, since that transport makes the connections.
+        """
         if self._adapt is None:
             return
         trusted = config.tls.argument if self._given_tls is None else self._given_tls

@@ -50,9 +50,10 @@ class Session:
     """The leases of one client at one cluster of servers, and the thread that renews them.
 
     Attributes:
-        route: The way to these servers. It changes if the settings give them other names, or TLS.
+        route: How these servers are reached. It is replaced when changed settings lead to the same
+            servers, for example under other names or with TLS.
         follower: Reads the settings again while these servers give no seat; see ``following.py``.
-        is_retired: The session was unused, and was removed from its family; see `open_session`.
+        is_retired: True if the session was removed from its family because it was unused.
     """
 
     def __init__(self, family: Family, route: Route) -> None:
@@ -88,7 +89,7 @@ class Session:
 
     @property
     def transport(self) -> Route:
-        """This session's route, under the name that a runner uses to send HTTP requests."""
+        """This session's route, through which a runner sends the HTTP requests of a flow."""
         return self.route
 
     @property
@@ -135,9 +136,10 @@ class Session:
             return [record for each in self.family.sessions for record in each.leases.list_all()]
 
     def list_clusters(self) -> set[str]:
-        """Return a set with the cluster id of this session's servers.
+        """Return the cluster ids that this session's servers are believed to have; usually one.
 
-        If no server has answered yet, return the cluster ids in the grants of the session's leases.
+        That is the id which the servers have reported. If none has answered yet, the ids are taken
+        from the grants of the session's leases, and the set may be empty.
         """
         if (cluster := self.knowledge.topology.cluster) is not None:
             return {cluster}
@@ -154,10 +156,10 @@ class Session:
         self.leases.claim_now()
 
     def submit(self, flow: Flow[None]) -> FlowRun[None] | None:
-        """Run a flow on the renewal thread. If that cannot start, close the flow and return None.
+        """Start a flow on the renewal thread, and return a handle with which to wake the flow.
 
-        The flow must begin with an empty ``yield Step()``. This method advances it to that point,
-        so that its ``finally`` blocks run even if it is closed at once.
+        If the thread cannot take the flow, the flow is closed and the result is None. The flow must
+        begin with an empty ``yield Step()``.
         """
         next(flow)  # a generator that is closed before its first step runs no ``finally``
         try:
@@ -175,9 +177,9 @@ class Session:
     ) -> RequestContext:
         """Return the ``RequestContext`` for a request that the application waits for.
 
-        ``on_silence`` is called while no master answers, and ends the request by returning True.
-        Set ``is_isolated`` for a request that is about no feature. If the client has publisher
-        keys, the answers then do not update its view of the master, term and cluster id.
+        ``on_silence`` is called while no master answers; if it returns True, the request ends. With
+        ``is_isolated``, a client that checks signatures does not learn the master, term or cluster
+        id from the answers. Set it for requests that name no feature; `isolate` says why.
         """
         ttl_s, route = self.leases.ttl_s, self.route
         context = RequestContext(
@@ -194,9 +196,9 @@ class Session:
     # --- checkouts ---
 
     def register(self, checkout_id: str) -> None:
-        """Note the id of a running checkout, so that closing the client returns its seats.
+        """Note the id of a new checkout, so that closing the client gives back its seats.
 
-        Raises ClientClosed.
+        Call this before the checkout is sent. Raises ClientClosed if the client is closed already.
         """
         # Before the checks, so that a concurrent ``close_flow`` or ``retire`` either is noticed
         # here, or sees the id.
@@ -208,7 +210,11 @@ class Session:
     def start_lease(
         self, record: LeaseRecord, new_lease: Callable[[LeaseRecord], NewLease]
     ) -> NewLease:
-        """Start to renew granted seats. Raises ClientClosed if the client was closed meanwhile."""
+        """Start renewing the newly granted lease ``record``, and report the ``Acquired`` event.
+
+        Returns the application's lease object, which ``new_lease`` creates. Raises ClientClosed if
+        the client was closed during the checkout.
+        """
         # Add, discard, then check: a concurrent ``close_flow`` finds the id in one of the two
         # collections, or this thread sees that the session is closed.
         self.leases.add(record)
@@ -222,9 +228,10 @@ class Session:
         return lease
 
     def start_serverless(self, lease_id: str, lease: object) -> None:
-        """Count and report a new lease that uses a loan or local license. Raises ClientClosed.
+        """Count the checkout of a new lease on a loan or local license, and report ``Acquired``.
 
-        The caller has added the lease to the table.
+        The caller must have added the lease to the lease table. Raises ClientClosed if the client
+        was closed during the checkout.
         """
         use = self.leases.find_use(lease_id)
         # A concurrent ``close_flow`` either is noticed here, or sees the seat.
@@ -248,10 +255,10 @@ class Session:
                 record.origin.move_without_request(record)
 
     def watch_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
-        """Report ``events`` for a lease that has just moved, and wake the threads that watch it.
+        """Report ``events`` for a lease that has just got another source or session.
 
-        These are the renewal thread and the callers of ``wait_lost``. If the session was closed
-        meanwhile, the lease is returned.
+        This also wakes the renewal thread and any thread in ``wait_lost``, so that they see the
+        lease's new end. If this session was closed during the move, the lease is returned.
         """
         self._start()
         self._wake()
@@ -265,7 +272,10 @@ class Session:
     # --- returns ---
 
     def _end_use(self, use: ServerlessUse | None) -> None:
-        """Release the loan or local license of a removed lease, and report ``Returned``."""
+        """Release the loan or local license ``use`` of an ended lease, and report ``Returned``.
+
+        Does nothing if ``use`` is None.
+        """
         if use is not None:
             use.end()
             if use.record.is_asked:
@@ -273,7 +283,10 @@ class Session:
             self._report(Returned(lease_id=use.record.id, confirmed=True))
 
     def _end_lease(self, lease_id: str) -> str:
-        """Remove a lease from the table; return the checkout id to give back, or "" for none."""
+        """Remove a lease from the lease table, and return the checkout id to send in its return.
+
+        The result is "" if there is nothing to send, as for a lease on a loan or local license.
+        """
         # In one step: a lease can move between the servers' seats and borrowed ones.
         with self.leases.lock:
             record, use = self.leases.remove(lease_id), self.leases.remove_use(lease_id)
@@ -288,11 +301,12 @@ class Session:
         return "" if record is None else record.grant.id
 
     def abandon_flow(self, checkout_id: str, *, may_be_taken: bool, can_wait: bool) -> Flow[None]:
-        """End a checkout that failed, and return any seats that a master has granted to it.
+        """Clean up after a failed checkout, and return any seats that a master has granted to it.
 
-        ``may_be_taken`` says that a master may have granted seats, although no grant arrived. The
-        renewal thread sends the return. If the session has closed already, this flow sends it, but
-        only with ``can_wait``.
+        ``may_be_taken`` is True if a master may have granted seats although no grant arrived.
+        Normally the renewal thread sends the return. A closed session has no such thread, so this
+        flow then sends the return itself, provided that ``can_wait`` allows it to wait for a
+        server.
         """
         if self.leases.remove(checkout_id) is not None or may_be_taken:
             self.returns.give_up(checkout_id)
@@ -334,7 +348,7 @@ class Session:
         return self.leases.is_empty and not (self.runs or self.returns.requested)
 
     def retire(self) -> None:
-        """If the session is unused, take it from its family, and end its thread and connections."""
+        """If this session is unused, remove it from its family; end its thread and connections."""
         with self.family.lock:
             if self.is_retired:
                 return
@@ -367,8 +381,9 @@ class Session:
     def close_flow(self, timeout_s: float = CHECKIN_S, *, is_followed: bool = False) -> Flow[None]:
         """Close all of the client's sessions: return their seats, and tell their threads to stop.
 
-        The flow waits ``timeout_s`` seconds at most for the returns. ``is_followed`` says that the
-        caller will call `close_later` next, which goes on with the unconfirmed returns.
+        The flow waits at most ``timeout_s`` seconds for masters to confirm the returns. Set
+        ``is_followed`` if you will call `close_later` afterwards, which keeps sending the
+        unconfirmed returns in the background.
         """
         if self.is_foreign:
             return
@@ -410,9 +425,9 @@ class Session:
             self.transport.close()
 
     def close_later(self) -> bool:
-        """Start a thread for the returns that were unconfirmed when `close_flow` ended.
+        """Start a thread that keeps sending the returns which `close_flow` did not get confirmed.
 
-        Returns whether a thread was started.
+        Returns True if a thread was started, and False if none was needed or none could start.
         """
         if self.returns.are_pending:
             # If the system has no thread left, the exit of the process returns the seats.
@@ -424,7 +439,10 @@ class Session:
         return False
 
     def forget(self) -> None:
-        """In a forked child: let go of the parent's connections and loans, and return no seat."""
+        """In a forked child, drop the inherited connections and the locks on loans.
+
+        No seat is returned to the servers, since the parent process still uses the seats.
+        """
         self.family.forget()
         self.renewal_thread.forget()
         for use in self.leases.list_uses():
@@ -440,7 +458,7 @@ class Session:
             self.follower.start()
 
     def note_new_cluster(self) -> None:
-        """Mark the leases as lost, since another cluster answers at their servers' addresses."""
+        """Mark this session's leases as lost, because its servers now report another cluster id."""
         self.leases.replace_cluster(self.knowledge.topology.cluster, monotonic())
         self._wake()
 
@@ -451,8 +469,8 @@ class Session:
 def open_session(family: Family, route: Route) -> Session:
     """Return the family's session for a route, or create it. Raises ClientClosed.
 
-    Of the sessions without leases or work, only the latest 8 are kept. So a process that has used
-    hundreds of servers does not keep a thread and a connection for each.
+    Creating a session also shuts down the family's unused sessions, except the latest 8. Otherwise
+    a process that has used hundreds of servers would keep a thread and a connection for each.
     """
     with family.lock:
         # Closing sets this under the lock, so it either sees the new session or prevents it.

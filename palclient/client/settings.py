@@ -82,9 +82,12 @@ class Settings:
     def read_first(self, found: Config | None = None, typed: TypedServers | None = None) -> Route:
         """Read the settings with the present environment variables, and return their route.
 
-        ``found`` is the result of ``find_servername``, if the caller has it already. ``typed`` are
-        servers that the user has typed into the dialog. They are used in place of the servers in
-        the INI files, until one of those files changes. Blocks for the disk; raises ConfigError.
+        Blocks for the disk, and raises ConfigError.
+
+        Args:
+            found: The result of ``find_servername``, if the caller has it already.
+            typed: Servers that the user has typed into the dialog. They replace the servers in the
+                INI files until an INI file changes.
         """
         search = self.search if typed is None else {**self.search, "servers": typed}
         try:
@@ -101,7 +104,10 @@ class Settings:
         return route
 
     def copy(self) -> Settings:
-        """Return a new `Settings` that searches the same places, and can be read independently."""
+        """Return a new `Settings` that searches the same places, and has not read them yet.
+
+        Reading the copy does not change this object.
+        """
         other = Settings(self.search, self.connector, self.family)
         other.route = self.route
         return other
@@ -114,7 +120,7 @@ class Settings:
     def adopt(self, other: Settings) -> None:
         """Replace this object's configuration, route and environment with those of ``other``.
 
-        ``other`` was made by `copy`, and has read the settings since.
+        ``other`` must be a `copy` of this object that has read its settings successfully.
         """
         assert other.config is not None and other.route is not None  # noqa: PT018
         self.search, self._environment = other.search, other._environment
@@ -122,9 +128,9 @@ class Settings:
         self._keep(other.config, other.route)
 
     def note_served(self, former: Route, route: Route) -> None:
-        """Let new checkouts begin on ``route``, whose servers have just served a request.
+        """Send new checkouts over ``route`` instead of ``former``, now that ``route`` has worked.
 
-        Does nothing unless new checkouts have begun on the route ``former`` until now.
+        Does nothing if new checkouts already use a route other than ``former``.
         """
         if self.current is former:
             self.current = route
@@ -159,10 +165,10 @@ class Settings:
         return not self.is_fixed or self.route is not route or route.knowledge.is_superseded
 
     def start_reading(self, since: float) -> None:
-        """Start a thread that reads the INI files again. Does not block, even if a share hangs.
+        """Start a thread that reads the INI files again, so that a slow disk blocks no caller.
 
-        No thread starts if a read is still running, or if the last read began after the time
-        ``since``.
+        No thread starts if a read is still running, or if the last read began after the monotonic
+        time ``since``.
         """
         if self.route is not None and self.route.knowledge.is_superseded:
             self.route = self.family.renew_route(self.route)
@@ -175,10 +181,10 @@ class Settings:
                 self._is_reading = False
 
     def read_flow(self, wait_s: float, *, fresh_s: float = 0.0) -> Flow[None]:
-        """Read the INI files again, unless a read began within the last ``fresh_s`` seconds.
+        """Read the INI files again on another thread, and wait for the result.
 
-        A thread does the reading. This flow waits for it, until ``wait_s`` seconds after the read
-        began at most.
+        No new read starts if one began within the last ``fresh_s`` seconds. The waiting ends at the
+        latest ``wait_s`` seconds after the read began, even if the read has not finished.
         """
         now, pause_s = monotonic(), FIRST_POLL_S
         self.start_reading(now - fresh_s)
@@ -221,15 +227,13 @@ class Settings:
         ``found`` is the result of a new search for INI files. An editor may delete a file before it
         writes the new version, and in that gap the search could find another, outdated file. For
         example, if the file is deleted at 12:00:00, a read at 12:00:04 raises, and a read at
-        12:00:11 accepts the other file.
-
-        The time of the deletion is the folder's modification time, or the last successful read if
-        that is later. A file that has lost its SERVERNAME counts as missing.
+        12:00:11 accepts the other file. A file that has lost its SERVERNAME counts as missing too.
         """
         if (path := _find_gone_file(self.config, found)) is None:
             return
         now = monotonic()
         if self._gone_at is None:
+            # The file went when its folder was last changed, but not before the last good read.
             self._gone_at = min(now, max(self._found_at, now - _measure_age_s(path)))
         if now < self._gone_at + GONE_S:
             raise ConfigError(
@@ -238,18 +242,19 @@ class Settings:
 
 
 def _name_version(config: Config) -> object:
-    """Return a value to compare, to tell whether the INI files behind ``config`` have changed.
+    """Return a fingerprint of the INI files from which ``config`` was read.
 
-    The value also changes whenever this process saves an INI file.
+    The fingerprint changes when one of these files changes, or when this process saves any INI
+    file.
     """
     return config.servername, config.mtime_ns, config.size_bytes, config.site_file, len(saved_files)
 
 
 def _find_gone_file(former: Config | None, found: Config) -> str | None:
-    """Return the path of an INI file that the configuration ``former`` used and ``found`` lacks.
+    """Return the path of an INI file that has gone between two reads of the settings, or None.
 
-    That is the file that set SERVERNAME, or the site-wide file that added other settings. The
-    result is None if neither has gone.
+    ``former`` is the result of the earlier read, and ``found`` of the later. Two files are checked:
+    the file that set SERVERNAME, and the site's file that supplied further settings.
     """
     if former is None:
         return None

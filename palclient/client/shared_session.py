@@ -20,7 +20,10 @@ from palclient.runtime import process_exit
 
 
 class FamilySlot:
-    """Holds the `Family` of one or more clients. A forked child puts a new family into it."""
+    """A mutable reference to the `Family` that one or more clients share.
+
+    A forked child cannot use its parent's sessions, so it stores a new family here.
+    """
 
     def __init__(self, new_family: Callable[[], Family]) -> None:
         self.new_family = new_family
@@ -30,13 +33,14 @@ class FamilySlot:
 
 
 class SharedSession:
-    """Opens a client's session on first use. The copies from ``with_options`` share this object.
+    """Opens a client's session on first use. Clients made by ``with_options`` share this object.
 
     Attributes:
-        found: For a default client, the configuration that ``get_default`` has read; else None.
-        typed: The servers that the user has typed into the dialog, if ``found`` names them.
-        settings: Set by `open`.
-        holder: Describes this process; set by `open`.
+        found: For a client that ``palclient.checkout`` has created, the configuration that was read
+            for it beforehand. None for other clients.
+        typed: The servers that the user has typed into the dialog, if ``found`` was made from them.
+        settings: The client's `Settings`; set by `open`.
+        holder: The user, host and process to name in checkouts; set by `open`.
     """
 
     settings: Settings
@@ -55,8 +59,9 @@ class SharedSession:
     def open(self, *, needs_servers: bool = True) -> Session:
         """Return the session on which the client begins new operations; open it on first use.
 
-        Raises ClientClosed, and ConfigError if the configuration is missing or invalid. With
-        ``needs_servers=False``, such a configuration gives a session without servers instead.
+        Raises ClientClosed if the client is closed. If the configuration is missing or invalid,
+        this raises ConfigError, unless ``needs_servers`` is False. It then returns a session that
+        has no servers, for leases on a local license or trial.
         """
         with self.slot.mutex.lock:
             if self.slot.is_closed:
@@ -96,12 +101,12 @@ class SharedSession:
         return open_session(settings.family, settings.current)
 
     def list_sessions(self) -> list[Session]:
-        """Return the sessions that are open in this process; opens none."""
+        """Return the client's sessions that are open in this process, without opening a new one."""
         family = self.slot.family
         return [each for each in (family.sessions if family else ()) if not each.is_foreign]
 
     def when_open(self, call: Callable[[Session], None]) -> None:
-        """Run the function ``call`` with the session: now if one is open, else when one opens."""
+        """Call the function ``call`` with the client's session, as soon as the client has one."""
         # Appended first: a concurrent ``open`` finds the call, or its session is seen here.
         self._waiting.append(call)
         if sessions := self.list_sessions():
@@ -113,9 +118,9 @@ class SharedSession:
                 self._waiting.pop()(session)
 
     def close(self) -> Session | None:
-        """Refuse to open further sessions, and return an open one, or None.
+        """Mark the client as closed, and return one of its open sessions, or None if it has none.
 
-        The caller closes that session, which closes the other sessions of the client too.
+        The caller must close the returned session. Doing so closes all the client's sessions.
         """
         with self.slot.mutex.lock:
             sessions = self.list_sessions()
