@@ -104,9 +104,10 @@ def check_arguments(
     offline: str = "auto",
     ttl: float | None = None,
 ) -> CheckoutArguments:
-    """Check the arguments of a checkout, and give it a new id. Raises ConfigError.
+    """Check the arguments of a checkout, and give the checkout a new id. Raises ConfigError.
 
-    An argument that is None takes the client's default. ``holder`` is used if the client has none.
+    If ``timeout`` or ``reacquire`` is None, its value comes from ``defaults``. ``wait=None`` means
+    waiting in the queue without a limit. ``holder`` is used only if ``defaults`` has no holder.
     """
     seats = check_request(feature, count, version)
     if offline not in ("auto", "prefer", "never"):
@@ -138,7 +139,7 @@ def new_id() -> str:
 
 
 def check_request(feature: str, count: int, version: str = "0") -> int:
-    """Return the count. Raises ConfigError unless feature, count and version are valid."""
+    """Return ``count`` as an int. Raises ConfigError if feature, count or version is invalid."""
     if feature == "":
         raise ConfigError(
             "feature must not be empty: use the name in the FEATURE line of the license file."
@@ -212,10 +213,10 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
 def check_license_file(
     path: str | os.PathLike[str] | None, keys: Collection[object], name: str = "license_file"
 ) -> str | None:
-    """Return ``path`` as an absolute path, or None for None.
+    """Return the path of a license file as an absolute path; None if ``path`` is None.
 
-    Raises ConfigError if a path is given without any publisher's ``keys`` to check the file's
-    signatures. ``name`` is the argument's name in error messages.
+    ``keys`` are the publisher's keys. Raises ConfigError if there is a path but no key, since the
+    file's signatures could not be checked. Error messages call the argument ``name``.
     """
     if path is None:
         return None
@@ -246,7 +247,7 @@ def check_ttl(seconds: float) -> float:
 
 
 def check_borrow_time(seconds: float) -> float:
-    """Return a loan's length as a float. Raises ConfigError unless above 0 and within 10 years."""
+    """Return a loan's length as a float. Raises ConfigError unless 0 < length <= 10 years."""
     return _check_period("for_s", seconds, MAX_BORROW_S)
 
 
@@ -260,7 +261,7 @@ def _check_period(name: str, seconds: float, limit_s: int) -> float:
 
 
 def check_reacquire(text: str) -> str:
-    """Return the value. Raises ConfigError unless it is "auto" or "never"."""
+    """Return the ``reacquire`` argument. Raises ConfigError unless it is "auto" or "never"."""
     if text not in ("auto", "never"):
         raise ConfigError(f'reacquire must be "auto" or "never", got {text!r}.')
     return text

@@ -163,7 +163,10 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
 
 class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
-    """A checkout to await, or to enter with ``async with``, which returns the seats at its end."""
+    """The result of an asynchronous checkout, to be awaited or used with ``async with``.
+
+    Both give the lease. ``async with`` also returns the lease's seats when its block ends.
+    """
 
     __slots__ = ("_checkout", "_lease")
 
@@ -175,7 +178,10 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         return self._checkout.__await__()
 
     def send(self, value: Any) -> Any:
-        """Resume the checkout. With this method, ``asyncio.create_task`` accepts the object."""
+        """Resume the checkout's coroutine with ``value``.
+
+        This method exists so that ``asyncio.create_task`` accepts this object as a coroutine.
+        """
         return self._checkout.send(value)
 
     def throw(self, *error: Any) -> Any:
@@ -196,17 +202,17 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
 
 
 class AsyncLease(BaseLease):
-    """Checked-out seats, for programs on asyncio.
+    """Checked-out seats, for programs on asyncio. ``checkout`` creates this object.
 
-    An asynchronous context manager that returns them; created by ``checkout``.
+    Used with ``async with``, the lease returns its seats when the block ends.
     """
 
     __slots__ = ()
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
-        """Wait until the seats are no longer held, and return whether that is so.
+        """Wait until the lease no longer holds its seats, and then return True.
 
-        Waits for at most ``timeout`` seconds; None means no limit.
+        Returns False if the seats are still held after ``timeout`` seconds. None means no limit.
         """
         until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         waiting = LoopRun(self._wait_while_held(until), self._session.transport)
@@ -228,7 +234,10 @@ class AsyncLease(BaseLease):
             now = event.now
 
     async def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
-        """Read the settings and licenses again, and take the best source. See `Lease.refresh`."""
+        """Read the settings and license files again, and move the lease to its best source now.
+
+        See `Lease.refresh` for the arguments and exceptions.
+        """
         session, flow = self._begin_refresh(timeout, wait)
         await run(flow, session.transport, session.runs)
 
@@ -238,7 +247,10 @@ class AsyncLease(BaseLease):
         return await run(self._borrow_flow(for_s, timeout), session.transport, session.runs)
 
     async def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """End this lease's loan, and keep the seats by renewals. See `Lease.return_borrowed`."""
+        """End this lease's loan; the lease keeps the seats, and renews them at the servers again.
+
+        See `Lease.return_borrowed` for the argument and exceptions.
+        """
         session = self._session
         await run(self._return_borrowed_flow(timeout), session.transport, session.runs)
 

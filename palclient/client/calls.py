@@ -109,10 +109,11 @@ def borrow_flow(
 
 
 def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
-    """Return a `FollowingCall` that runs a borrowing or return for the lease ``record``.
+    """Return the `FollowingCall` with which to borrow or give back a loan for the lease ``record``.
 
-    If its servers fail, that object repeats the request at newly configured ones. For a lease that
-    has a loan or ``reacquire="never"``, these must belong to the lease's own cluster.
+    A `FollowingCall` repeats a failed request at other servers if the INI files now name any. If
+    the lease has a loan or ``reacquire="never"``, the request is repeated only at servers with the
+    same cluster id as the lease's grant.
     """
     origin, grant = record.origin, record.grant
     is_tied = grant.borrowed_until or not record.reacquire
@@ -121,7 +122,10 @@ def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
 
 
 def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[None]:
-    """Move a lease to a seat of the session ``target``. Raises what a checkout raises."""
+    """Check out seats at the servers of the session ``target``, and move the lease to them.
+
+    Raises the errors of a checkout if those servers give no seats.
+    """
     former = record.origin.session
     move = Move(record, target, lambda: record.origin.session is former)
     try:
@@ -139,8 +143,9 @@ def return_borrowed_flow(
 ) -> Flow[tuple[BorrowedSeat, ...]]:
     """Give the user's loans of a feature back to the servers that have lent them.
 
-    If a running lease uses such a loan, it keeps the seats as ordinary ones. Such leases are looked
-    for in this client's sessions, and in the sessions ``others`` of other clients.
+    If a running lease uses one of the loans, that lease keeps the seats and renews them from then
+    on. The function looks for such leases in this client's sessions, and in ``others``, which are
+    sessions of other clients.
     """
     from palclient.client.loans import changes
     from palclient.client.loans.files import StoredSeat

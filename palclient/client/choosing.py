@@ -42,7 +42,10 @@ _ONLY_SERVERS = AllowedSources()
 
 
 class Choice:
-    """Tries the sources of one lease in turn. Subclasses say what it means to use each of them."""
+    """Base class that tries a lease's possible sources in turn, until one gives seats.
+
+    Subclasses implement `use_local`, `use_loan` and `use_servers`, for a new or a running lease.
+    """
 
     def __init__(self, origin: Origin, request: CheckoutRequest) -> None:
         self.origin = origin
@@ -89,11 +92,14 @@ class Choice:
         )
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
-        """Use a local license or trial; return whether the lease has a source now."""
+        """Let the lease use the local license or trial ``found``.
+
+        Returns True if the lease is valid now, and False if the next source must be tried.
+        """
         raise NotImplementedError
 
     def use_loan(self) -> bool:
-        """Use a loan of the user, if one fits; return whether the lease has it."""
+        """Let the lease use one of the user's loans; True if it does, False if no loan fits."""
         raise NotImplementedError
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
@@ -101,11 +107,11 @@ class Choice:
         raise NotImplementedError
 
     def try_without_request(self) -> Source | None:
-        """Try the lease's sources in their order, until one gives seats or the servers are next.
+        """Try the lease's sources in their order, but stop before one that needs a server.
 
-        Returns the source that gave seats. If the servers are next, it returns ``Source.SERVER``,
-        or ``Source.QUEUE`` for waiting in their queue, and sends no request. It returns None if
-        every source has been tried.
+        Returns the local license, loan or trial that gave the lease seats, as a `Source`. If it is
+        the servers' turn, returns ``Source.SERVER`` or ``Source.QUEUE``, and the caller must ask
+        the servers. Returns None if every source has failed.
         """
         while source := choose_source(self.allowed, self.tried, self.answer):
             self.tried.add(source)
@@ -116,9 +122,10 @@ class Choice:
         return source
 
     def take_any(self, limits: WaitLimits) -> Flow[None]:
-        """Try the sources in their order until one gives seats.
+        """Try the lease's sources (local license, servers, loan, trial) until one gives seats.
 
-        If none does, raises the servers' error, which then also says why the other sources failed.
+        If all fail, this raises the servers' error, with the reasons of the other sources added to
+        its text.
         """
         try:
             while (source := self.try_without_request()) in {Source.SERVER, Source.QUEUE}:
@@ -175,7 +182,11 @@ class Choice:
         progress: CheckoutProgress,
         on_place: Callable[[Waiting], None],
     ) -> Flow[CheckoutResult]:
-        """Send a checkout to the servers of ``call.session``. Raises what a checkout raises."""
+        """Send the checkout ``request`` to the servers of ``call.session``, and return the grant.
+
+        ``progress`` records whether a master may have granted seats. ``on_place`` is called with
+        the checkout's place while it waits in the queue. Raises PalError if no seats are granted.
+        """
         context = call.session.context_for(self.origin.policy, call.on_silence)
         flow = checkout(
             request, context, call.limits, progress, now=monotonic(), on_waiting=on_place
@@ -183,14 +194,17 @@ class Choice:
         return call.session.family.tally.time_flow(flow)
 
     def explain_trial(self, source: Source) -> PalError | None:
-        """If ``source`` is the trial, return the error with which the servers failed; else None."""
+        """Return the error that explains why a lease falls back to the trial: the servers' error.
+
+        Returns None if ``source`` is not the trial.
+        """
         return copy(self.error) if source is Source.TRIAL else None
 
 
 class Checkout(Choice, Generic[NewLease]):
-    """Gets the seats for a new lease, from the first source that has some.
+    """Gets the seats for a new lease from a local license, the servers, a loan or the trial.
 
-    ``kind`` creates the ``Lease`` or ``AsyncLease``.
+    The argument ``kind`` is the class of the new lease: ``Lease`` or ``AsyncLease``.
     """
 
     def __init__(
@@ -262,7 +276,10 @@ class Checkout(Choice, Generic[NewLease]):
         self.origin.session.returns.requested.discard(self.request.id)
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:
-        """Start the new lease on a local license or trial."""
+        """Create the new lease on the local license or trial ``found``.
+
+        The result is always True, which tells the caller that no further source needs to be tried.
+        """
         from palclient.client.local.license import LocalUse
 
         session = self.origin.session
@@ -281,7 +298,7 @@ class Checkout(Choice, Generic[NewLease]):
         return True
 
     def use_loan(self) -> bool:
-        """Start the new lease on a loan of the user; return whether one fits."""
+        """Create the new lease on one of the user's loans; return False if no loan fits."""
         session, request = self.origin.session, replace(self.request, id=self._lease_id)
         lease = None
         with suppress(ImportError, OSError):
@@ -299,14 +316,17 @@ class Checkout(Choice, Generic[NewLease]):
         return True
 
     def _settle_loans_later(self) -> None:
-        """Have the renewal thread check the user's loans of this feature against the servers."""
+        """In the background, bring the user's loan files of this feature in line with the servers.
+
+        For example, a loan that the administrator has removed is marked as ended in its file.
+        """
         session = self.origin.session
         with suppress(PalError):
             flow = _settle_loans(session, self.request.feature, self.origin.policy)
             session.renewal_thread.submit(flow)
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Start the new lease with seats of the servers; return the error if they give none."""
+        """Create the new lease with seats from the servers; return None, or else their error."""
         session = self.origin.session
         if not session.has_servers:
             return copy(self.origin.config_error)
@@ -360,7 +380,7 @@ class Checkout(Choice, Generic[NewLease]):
 def _settle_loans(session: Session, feature: str, policy: RetryPolicy) -> Flow[bool]:
     """Finish earlier, unanswered requests to borrow, extend or return seats of a feature.
 
-    Returns whether that has freed seats at the servers.
+    Returns True if this gave any borrowed seats back to the servers.
     """
     with suppress(ImportError, OSError):
         from palclient.client.loans.changes import settle_flow

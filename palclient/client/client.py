@@ -36,8 +36,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     configuration is read on first use.
 
     Args:
-        servers: SERVERNAME as a text or a value. Without it and ``ini``, the default places are
-            searched.
+        servers: SERVERNAME, as a text or a ``ServerName``. If neither this nor ``ini`` is given,
+            SERVERNAME is searched for in the default places.
         ini: The path of an INI file that sets SERVERNAME.
         app: The application whose configuration directories are searched.
         ini_names: The file names to search for.
@@ -53,6 +53,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
             killed: ``"return"`` them, or ``"keep"`` them, for a worker that makes itself a daemon.
         tls: True requires TLS with a certificate that the system trusts; or the path of a file with
             trusted certificates, or an ``ssl.SSLContext``. Without it the configuration decides.
+        publisher_keys: The public keys of the application's publisher. If any are given, the client
+            accepts only servers that this publisher has licensed.
         proxy: The URL of an HTTP proxy, ``"system"`` or ``"none"``. Without it the configuration
             decides, whose default is none.
         access_key: The key for servers that demand one. Without it the configuration decides.
@@ -141,21 +143,22 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
         """Return the seats that this user has borrowed on this computer.
 
-        Sends no request, and needs no SERVERNAME. A loan that has ended is listed one last time,
-        and its files are then deleted.
+        Sends no request, and needs no SERVERNAME. A loan that has ended is still in the result, but
+        its files are deleted, so the next call no longer lists it.
         """
         return self._borrowed_seats()
 
     def return_borrowed(
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
-        """Return the borrowed seats of a feature before they end.
+        """Give this user's borrowed seats of a feature back before the loan ends.
 
-        If a lease of this client or of ``palclient.checkout`` uses the seats, it keeps them as
-        ordinary seats, as with `Lease.return_borrowed`. Blocks for at most ``timeout`` seconds.
+        A running lease that uses the seats keeps them as ordinary seats, as with
+        `Lease.return_borrowed`. That lease must come from this client or from
+        ``palclient.checkout``. Blocks for at most ``timeout`` seconds.
 
-        Raises ConfigError if no seat of the feature is borrowed, or if any other lease uses it.
-        Raises TriadUnavailable if no master answers; the seats then stay borrowed.
+        Raises ConfigError if no seat of the feature is borrowed, or if another client or program
+        uses the loan. Raises TriadUnavailable if no master answers; the seats then stay borrowed.
         """
         session, flow = self._begin_return(feature, timeout, list_default_sessions())
         return run(flow, session.transport, session.runs)

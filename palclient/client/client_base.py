@@ -1,4 +1,4 @@
-"""The common part of ``Client`` and ``AsyncClient``, which sends no requests."""
+"""The base class that ``Client`` and ``AsyncClient`` share. It sends no requests itself."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ NewLease = TypeVar("NewLease")
 
 
 class BaseClient(Generic[Injected]):
-    """The constructor, options and counters of a client.
+    """The base of ``Client`` and ``AsyncClient``, with their constructor, options and counters.
 
-    ``Injected`` is the type of the transports that can replace that of palclient.
+    The type parameter ``Injected`` is the type that the ``transport`` argument accepts.
     """
 
     def __init__(
@@ -124,24 +124,29 @@ class BaseClient(Generic[Injected]):
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
 
     def _adapter_for(self, injected: Injected) -> Callable[[Trust | None], AnyTransport]:
-        """Return a function that wraps the application's ``transport=`` for use by palclient.
+        """Return a factory that makes a palclient transport from the application's ``transport=``.
 
-        That function takes the trusted certificates, or None without TLS. Raises ConfigError for a
-        transport of a wrong type.
+        ``injected`` is the httpx transport or client that the application has passed. The factory's
+        argument is the certificates to trust, or None for plain HTTP. Raises ConfigError if
+        ``injected`` has a wrong type.
         """
         raise NotImplementedError
 
     @property
     def config(self) -> Config:
-        """The SERVERNAME in force and where it was found, read on first use; raises ConfigError.
+        """The client's configuration: the SERVERNAME that it uses, and where that was found.
 
-        After a redirect, it changes once the client has begun to use the new servers.
+        The configuration is read on first use, which may raise ConfigError. If the INI file is
+        later changed to name other servers, this value changes when the client starts to use them.
         """
         return self._shared.open().config
 
     @property
     def counters(self) -> Counters:
-        """The counts of checkouts, renewals and failovers; ``with_options`` copies share them."""
+        """The client's counts of checkouts, renewals and failovers.
+
+        A client made by ``with_options`` shares these counts with the original client.
+        """
         return self._open_locally().counters
 
     def _open_locally(self) -> Session:
@@ -185,7 +190,10 @@ class BaseClient(Generic[Injected]):
         listener: Listener | None,
         **arguments: Any,
     ) -> tuple[Session, Flow[NewLease]]:
-        """Check the arguments of a checkout; return its session, and the flow to run."""
+        """Check the arguments of a checkout; return the client's session and the checkout's flow.
+
+        ``kind`` is the class of the new lease, and ``listener`` gets the lease's events.
+        """
         session, shared, defaults = self._open_locally(), self._shared, self._defaults
         checked = check_arguments(defaults, shared.holder, **arguments)
         origin = SourceFinder(self._sources, session, shared.settings, defaults.retry, checked)

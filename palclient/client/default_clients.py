@@ -1,8 +1,8 @@
 """The clients that ``palclient.checkout`` and the other top-level functions create and reuse.
 
-There is one client for each combination of arguments such as ``servers`` and ``ini``. All of them
-belong to one family, so clients with equal settings share a session, its renewal thread and its
-connection.
+There is one client for each combination of arguments such as ``servers`` and ``ini``. All these
+clients share one `Family`. Two clients with equal settings therefore use the same session, renewal
+thread and connection.
 """
 
 from __future__ import annotations
@@ -59,12 +59,13 @@ def get_default(
 ) -> Kind:
     """Return the process's shared client for these arguments, and create it if needed.
 
-    ``kind`` is ``Client`` or ``AsyncClient``. ``variables`` is the result of `read_variables`, if
-    the caller has it already; other environment variables give another client.
+    ``kind`` is ``Client`` or ``AsyncClient``. Each combination of arguments and of palclient's
+    environment variables has its own client. A caller that has already called `read_variables` can
+    pass the result as ``variables``.
 
-    The INI file is read again if its time or size has changed, if the working directory has
-    changed, or after ``save_servername``. New checkouts then go to the servers that it names, and
-    running leases stay where they are. Raises ConfigError.
+    The INI file is read again if its modification time or size has changed, if the working
+    directory has changed, or after ``save_servername``. New checkouts then go to the servers that
+    the file names, while running leases keep their servers. Raises ConfigError.
     """
     app, ini_names = check_search(app, ini_names)
     # ``ini``, and the variables that name files, may be relative to it.
@@ -144,9 +145,10 @@ def _share(name: tuple[object, ...], new_client: Callable[[], Kind]) -> Kind:
 
 
 def keep_latest(kept: dict[Any, Any], key: tuple[object, ...], value: object) -> None:
-    """Store a value in a cache, and drop the oldest entry if there are more than `MOST_KEPT`.
+    """Store ``value`` under ``key`` in the cache ``kept``, and limit the cache's size.
 
-    Only entries whose key is a tuple are dropped.
+    Beyond `MOST_KEPT` entries, the oldest entry whose key is a tuple is dropped. Entries with other
+    keys are permanent.
     """
     kept[key] = value
     if len(kept) > MOST_KEPT:

@@ -14,14 +14,17 @@ from palclient.runtime.threads import run
 
 
 class Lease(BaseLease):
-    """Checked-out seats. A context manager that returns them; created by ``checkout``."""
+    """Checked-out seats. ``checkout`` creates this object.
+
+    Used in a ``with`` statement, the lease returns its seats when the block ends.
+    """
 
     __slots__ = ()
 
     def wait_lost(self, timeout: float | None = None) -> bool:
-        """Block until the seats are no longer held, and return whether that is so.
+        """Block until the lease no longer holds its seats, and then return True.
 
-        Blocks for at most ``timeout`` seconds; None means no limit.
+        Returns False if the seats are still held after ``timeout`` seconds. None means no limit.
         """
         until = monotonic() + (float("inf") if timeout is None else check_timeout(timeout))
         while self.valid and (now := monotonic()) < until:
@@ -46,9 +49,11 @@ class Lease(BaseLease):
     def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
         """Turn this lease's seats into a loan for ``for_s`` seconds, or extend its present loan.
 
-        The lease stays valid, and ``checkin`` leaves the seats borrowed. In two cases the lease
-        keeps its ordinary seats, and additional seats are borrowed: if the server is older than
-        0.3.0, or if other checkouts share the seats and could not go on sharing them as a loan.
+        The lease stays valid, and a later ``checkin`` does not end the loan.
+
+        Sometimes the server cannot lend the lease's own seats. It then lends additional seats, and
+        the lease keeps its ordinary ones. This happens with servers older than 0.3.0, and can
+        happen if other checkouts share the lease's seats under DUP_GROUP.
 
         Blocks for at most ``timeout`` seconds. Raises what ``Client.borrow`` raises, and LeaseLost.
         """
@@ -65,8 +70,9 @@ class Lease(BaseLease):
     def checkin(self, *, wait: bool = True) -> None:
         """Return the seats. Calling this twice is harmless.
 
-        Blocks for 2 s at most. The renewal thread retries a return that is still unconfirmed. With
-        ``wait=False`` that thread sends the return, and this call does not block.
+        Blocks for at most 2 s. If no master has confirmed the return by then, a background thread
+        keeps trying. With ``wait=False``, the background thread sends the return, and this method
+        does not block.
         """
         session = self._session
         if session.is_foreign:

@@ -1,4 +1,4 @@
-"""The common part of ``Lease`` and ``AsyncLease``: state that needs no request."""
+"""`BaseLease`, the properties and methods that ``Lease`` and ``AsyncLease`` share."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class BaseLease:
 
     @property
     def _session(self) -> Session:
-        """The session that holds the lease now; after a redirect it may not be the first one."""
+        """The session that holds the lease now. It changes if the lease moves to other servers."""
         origin: SourceFinder | None = self._record.origin
         return self._first_session if origin is None else origin.session
 
@@ -88,7 +88,11 @@ class BaseLease:
 
     @property
     def state(self) -> LeaseState:
-        """HELD, SUSPECT (valid but unconfirmed), LOST, RETURNED, or FOREIGN in a forked child."""
+        """The lease's state: HELD, SUSPECT, LOST, RETURNED or FOREIGN.
+
+        SUSPECT means that the lease is valid but its renewal is overdue. FOREIGN means that this
+        process is a forked child, and the lease belongs to its parent.
+        """
         _ = self.valid  # it may move to another source
         return self._read_state()
 
@@ -118,7 +122,7 @@ class BaseLease:
 
     @property
     def is_trial(self) -> bool:
-        """Whether the local license is a trial; `license_expires` is then its last day."""
+        """Whether the lease runs on a trial. If so, `license_expires` is the trial's last day."""
         return self._record.grant.is_trial
 
     @property
@@ -129,9 +133,10 @@ class BaseLease:
 
     @property
     def borrow_limit_s(self) -> float | None:
-        """The longest loan that the license and the options file allowed at the grant, in seconds.
+        """The longest time for which these seats may be borrowed, in seconds.
 
-        0 if the seats cannot be borrowed; None if the server is older than 0.4.0 and does not say.
+        The server reported this limit when it granted the seats. It is 0 if the seats cannot be
+        borrowed, and None if the server is older than 0.4.0, which reports no limit.
         """
         return 0.0 if self.is_local else self._record.grant.borrow_limit_s
 
@@ -156,7 +161,10 @@ class BaseLease:
         return self._record.valid_until - now if self.valid else 0.0
 
     def ensure_held(self) -> None:
-        """Raise LeaseLost, or LeaseForked, unless the seats are held. Sends no request."""
+        """Raise LeaseLost unless the seats are held now. Sends no request.
+
+        In a forked child that has inherited the lease, the error is LeaseForked.
+        """
         if self.valid:
             return
         feature, ago_s = self.feature, monotonic() - self._record.confirmed_at
@@ -209,9 +217,10 @@ class BaseLease:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Count the work in a ``with`` block as activity. From any thread; blocks may nest.
+        """Keep the lease from becoming idle while a ``with`` block runs, as for a long computation.
 
-        The block begins and ends with a `touch`, and the lease is not idle in between.
+        The start and the end of the block each count as a `touch`. Any thread may use this, and
+        blocks may nest.
         """
         record, session = self._record, self._session
         self.touch()
@@ -231,8 +240,8 @@ class BaseLease:
     ) -> tuple[Session, Flow[None]]:
         """Return the lease's session, and the flow that carries out ``refresh()``.
 
-        ``typed`` are servers that the user has typed into the dialog. If it is given, only these
-        are asked, even if no INI file names them yet.
+        ``typed`` holds servers that the user has typed into the dialog, or is None. If it is given,
+        the flow asks only those servers, and ignores the servers in the INI files.
         """
         record = self._record
         if self._session.is_closed and not self._session.is_foreign:
@@ -291,7 +300,10 @@ class BaseLease:
         returned: Phase = Phase.RETURNED,
         is_finalizing: Callable[[], bool] = sys.is_finalizing,
     ) -> None:
-        """Return the seats of a lease that was garbage-collected, and warn. Takes no lock."""
+        """If the lease is garbage-collected without ``checkin()``, return its seats and warn.
+
+        This takes no lock, since the garbage collector may run while this thread holds one.
+        """
         # KeyboardInterrupt in __init__ may leave the attribute unset.
         record = getattr(self, "_record", None)
         if record is None or record.phase is returned or is_finalizing():

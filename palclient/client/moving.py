@@ -50,8 +50,8 @@ class SourceFinder(Origin):
     def move_without_request(self, record: LeaseRecord, *, has_loans: bool = True) -> None:
         """Move a lease to a local license, loan or trial, if one fits. Asks no server.
 
-        This is for a lease whose source has ended, or that runs on the trial and may have a better
-        source by now. With ``has_loans=False``, loans are not tried.
+        Call this when the lease's source has ended. It also moves a lease from a trial to a bought
+        license that was installed meanwhile. With ``has_loans=False``, loans are not tried.
         """
         has_loans = has_loans and self.session.has_servers and has_borrowed_files()
         if has_loans or self.sources.has_files:
@@ -60,17 +60,16 @@ class SourceFinder(Origin):
                 _ChoiceWithoutRequest(record, has_loans=has_loans).try_without_request()
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Check whether a lease that needs a seat should still ask its present servers for one.
+        """Check, just before a lease's claim is sent, whether the claim is still needed.
 
-        This runs just before the claim of the lease ``record`` is sent. It matters most when the
-        lease has been using a local license or a trial, since the files may have changed meanwhile:
+        A lease on a local license or trial sends no claim here in these cases:
 
-        - If a new local license was installed, the lease uses that license, and sends no claim.
-        - If the INI files now name other servers, the lease moves to the session for those servers,
-          which sends the claim instead.
+        - A new local license was installed, which the lease uses instead of a seat.
+        - The INI files now name other servers. The lease moves to the session for those servers,
+          and that session sends the claim.
+        - No servers are configured.
 
-        The result is a pair: whether the caller should send the claim, and the present monotonic
-        time.
+        Returns a pair: True if the caller should send the claim, and the present monotonic time.
         """
         session, grant = self.session, record.grant
         if not grant.is_local:
@@ -104,7 +103,10 @@ class SourceFinder(Origin):
             session.renewal_thread.submit(_LoanEnd(record).flow())
 
     def _is_renewed(self, record: LeaseRecord) -> bool:
-        """Return whether the license file has a line that is valid after the lease's own ends."""
+        """Return whether the lease's local license has been renewed in the license file.
+
+        That is so if the file has a line that is valid at the moment when the lease's line ends.
+        """
         from palclient.client.local.license import find_license
 
         sources, present = self.sources, get_local_license(record)
@@ -125,13 +127,16 @@ class SourceFinder(Origin):
 
 
 def get_local_license(record: LeaseRecord) -> LocalLicense | None:
-    """Return the local license that a lease has, or had until it ended; None for other leases."""
+    """Return the local license or trial that a lease uses, even if it has just expired.
+
+    Returns None for a lease whose source is a server or a loan.
+    """
     use = record.origin.session.leases.find_use(record.id)
     return getattr(use, "found", None)
 
 
 class _LeaseChoice(Choice):
-    """Tries the sources for a running lease, and moves the lease to the first that serves."""
+    """Tries a running lease's possible sources, and moves the lease to the first that has seats."""
 
     def __init__(self, record: LeaseRecord) -> None:
         super().__init__(record.origin, replace(record.request(), reclaim=None))
@@ -158,9 +163,9 @@ class _LeaseChoice(Choice):
         return True
 
     def may_move(self, found: LocalLicense, left_s: float) -> bool:
-        """Return whether the lease is to move to the local license ``found``.
+        """Return whether the lease may leave its present source for the local license ``found``.
 
-        ``left_s`` is the seconds until that license ends. The caller holds the lease table's lock.
+        ``found`` ends in ``left_s`` seconds. The caller must hold the lease table's lock.
         """
         raise NotImplementedError
 
@@ -260,8 +265,9 @@ class _ChoiceWithRequest(_LeaseChoice):
 class Refresh(_ChoiceWithRequest):
     """Implements ``lease.refresh()``: tries all sources again for a running lease.
 
-    The constructor reads the configuration, with the environment variables as they are now. If
-    ``typed`` has servers that the user has entered in the dialog, only these are tried.
+    The constructor reads the configuration again, with the present environment variables. ``typed``
+    holds servers that the user has typed into the dialog, or is None. If it is given, those servers
+    are the only source that is tried.
     """
 
     def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
@@ -302,9 +308,9 @@ class Refresh(_ChoiceWithRequest):
             raise
 
     def _wait_for_change(self) -> Flow[None]:
-        """Wait until a running borrowing, extension or return of the lease's seats has ended.
+        """If the lease is in the middle of borrowing, extending or returning a loan, wait for that.
 
-        Raises CheckoutTimeout if that takes longer than the timeout.
+        Raises CheckoutTimeout if the timeout of ``refresh()`` passes first.
         """
         until = self._began + self._limits.timeout_s
         while self.record.change is not None:
@@ -317,7 +323,10 @@ class Refresh(_ChoiceWithRequest):
             yield from sleep(now, now + LEAST_POLL_S)
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Move the lease to seats of the servers that are set now; else return the error."""
+        """Get the lease seats from the servers that are configured now.
+
+        Returns None on success, or else the error that says why the lease got no seats.
+        """
         try:
             began, former = monotonic(), self.origin.session.route
             target = yield from self._choose_session(limits.timeout_s)
@@ -359,10 +368,13 @@ class Refresh(_ChoiceWithRequest):
 
 
 class _LoanEnd(_ChoiceWithRequest):
-    """Moves a lease whose loan is about to end to a local license or a seat, if it can get one."""
+    """Moves a lease whose loan is about to end to a local license, or to a seat of the servers."""
 
     def flow(self) -> Flow[None]:
-        """Move the lease off its ending loan, unless the loan was extended. Raises nothing."""
+        """Find a new source for the lease, whose loan is about to end. Failures are ignored.
+
+        If the loan was extended meanwhile, the lease just takes over the loan's new end.
+        """
         record, session = self.record, self.origin.session
         with suppress(PalError, ImportError, OSError):
             from palclient.client.loans.use import follow_extension
@@ -372,10 +384,10 @@ class _LoanEnd(_ChoiceWithRequest):
                 yield from self.take_any(WaitLimits(timeout_s=CLAIM_AHEAD_S / 2))
 
     def use_servers(self, limits: WaitLimits) -> Flow[PalError | None]:
-        """Move the lease to seats of the servers; if they give none, raise their error.
+        """Move the lease from its loan to ordinary seats of the servers, and return None.
 
-        Other subclasses return that error, and the next source is then tried. Here the next source
-        would be the trial, which must not replace a loan that is still valid.
+        If the servers give no seats, their error is raised instead of returned. Raising ends the
+        search for a source, so that the trial cannot replace the loan, which is still valid.
         """
         origin = self.origin
         yield from FollowingCall(origin.session, origin.settings, limits, self.record).run(

@@ -42,8 +42,9 @@ class Sources(Value):
 class Origin:
     """The arguments and settings of one checkout, and the session that has its lease now.
 
-    ``redirect_error`` is set while the lease's own servers give it no seat, and the settings name
-    other servers that give it none either. It is the error of those other servers.
+    ``redirect_error`` is normally None. When a lease gets no seat from its servers and the INI
+    files now name other servers, the lease asks those. If they fail too, ``redirect_error`` holds
+    their error.
     """
 
     __slots__ = (
@@ -80,7 +81,11 @@ class Origin:
         return self.settings.error or ConfigError("SERVERNAME was not set.", reason="no-server")
 
     def transfer(self, record: LeaseRecord, target: Session) -> None:
-        """Hand a lease to the session ``target``; it keeps its seats, loan or local license."""
+        """Move the lease ``record`` to the session ``target``, without asking for new seats.
+
+        The lease keeps its seats, loan or local license. It does not move while its seats are being
+        borrowed, or while its loan is being extended or returned.
+        """
         with target.leases.lock:
             # A borrowing, extension or return that is under way would look for the lease in the
             # former table.
@@ -90,7 +95,7 @@ class Origin:
         target.watch_moved(record.id)
 
     def enter(self, record: LeaseRecord, target: Session) -> None:
-        """Note that the lease now belongs to the session ``target``. Needs the table's lock."""
+        """Record that a lease has moved to the session ``target``. Hold the lease table's lock."""
         former, self.session = self.session, target
         target.keep()
         target.follower.settings = self.settings
@@ -101,19 +106,19 @@ class Origin:
 
 
 class Move(CheckoutProgress):
-    """A running lease's request for seats, which are to replace its present source.
+    """A running lease's request for seats, which are to replace the lease's present source.
 
-    All repetitions of the request use one checkout id. So if a grant was lost on the way, or the
-    request has a place in the queue, the next repetition gets that same grant or place. The move
-    ends when the lease takes the seats (`adopt`), or when they are given back (`close`).
-    ``may_be_taken`` says whether a master may hold seats or a place in the queue under that id.
+    The request may be sent several times, always with the same checkout id. A repeated request
+    therefore gets the same grant, or keeps the same place in the queue. `adopt` gives the granted
+    seats to the lease, and `close` gives unused seats back. The attribute ``may_be_taken`` is True
+    if a master may hold seats or a place in the queue for the request.
 
     Args:
         record: The lease that is to move.
         target: The session whose servers are asked.
-        is_wanted: Returns whether the lease still needs these seats. It is called under the lease
-            table's lock, so that two threads with a grant each do not both move the lease.
-        keeps_id: Ask under the id that the lease has at these servers, instead of a new one.
+        is_wanted: Returns whether the lease still needs the seats. `adopt` calls it under the lease
+            table's lock, so that only one thread moves the lease.
+        keeps_id: If True, the request uses the lease's present checkout id instead of a new id.
     """
 
     __slots__ = ("_is_wanted", "record", "request", "target")
@@ -137,7 +142,10 @@ class Move(CheckoutProgress):
 
     @property
     def has_lease_id(self) -> bool:
-        """Whether the lease now uses this move's checkout id; if so, `close` must not return it."""
+        """Whether the lease holds or claims its seats under the checkout id of this move's request.
+
+        If so, that id must not be returned to the servers, or the lease would lose its seats.
+        """
         record = self.record
         may_be_held = record.phase is not Phase.LOST or record.reacquire
         return may_be_held and record.origin.session.leases.has_id(record, self.request.id)
@@ -150,9 +158,10 @@ class Move(CheckoutProgress):
         return ended
 
     def adopt(self, grant: Grant, sent_at: float) -> bool:
-        """Let the lease go on with the granted seats, and end its former source.
+        """Switch the lease to the seats in ``grant``, release its former source, and return True.
 
-        Returns False, and changes nothing, if the lease was returned or needs the seats no longer.
+        ``sent_at`` is when the request for the seats was sent. Returns False, and changes nothing,
+        if the lease was checked in meanwhile or no longer needs the seats.
         """
         record, target = self.record, self.target
         with target.leases.lock:
@@ -171,7 +180,7 @@ class Move(CheckoutProgress):
         return True
 
     def close(self) -> None:
-        """Give back any seats that a master has granted to this move, unless the lease has them."""
+        """End the move, and give back any seats that it was granted and the lease does not use."""
         if self.may_be_taken and not self.target.is_foreign and not self.has_lease_id:
             self.target.returns.give_up(self.request.id)
         self.may_be_taken = False

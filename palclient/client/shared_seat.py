@@ -56,7 +56,10 @@ def share_lease(
     trial_file: str | os.PathLike[str] | None,
     **arguments: Any,
 ) -> SharedLease:
-    """Implement ``palclient.seat``: join the process's lease of a feature, or check one out."""
+    """Implement ``palclient.seat``: return a handle on the process's shared lease of a feature.
+
+    If the process has no such lease yet, this checks one out.
+    """
     timeout, wait = arguments.pop("timeout"), arguments.pop("wait")
     limits = WaitLimits(
         timeout_s=check_timeout(DEFAULT_TIMEOUT_S if timeout is None else timeout),
@@ -102,14 +105,16 @@ def share_lease(
 
 
 class _Call(NamedTuple):
-    """What identifies one call of ``palclient.seat``, to decide which calls share a lease.
+    """The inputs of one call of ``palclient.seat``, which decide whether calls share a lease.
 
-    Two calls share a lease if they have equal ``arguments`` and equal environment ``variables``.
-    They also share it if they have an equal ``kind``, and either the same ``address`` or the same
-    ``path``.
+    Two calls share a lease if their ``arguments`` and ``variables`` are equal. They also share it
+    if they ask for the same ``kind`` of seat, and have the same ``address`` or the same ``path``.
 
     Attributes:
-        kind: The feature, version, count, keys and license files; None if no server is set.
+        arguments: The arguments of ``seat()`` that choose the feature, servers and license files.
+        variables: The environment variables that affect the settings.
+        kind: The feature, version, count, access key, publisher's keys and license files. It is
+            None if no server is set.
         address: The servers, with their TLS and proxy settings; None if no server is set.
         path: The INI file that names the servers, or None.
     """
@@ -123,8 +128,8 @@ class _Call(NamedTuple):
     def may_join(self, shared: LeaseUsers) -> bool:
         """Return whether this call of ``palclient.seat`` may share the lease ``shared.lease``.
 
-        For example, it may if an earlier call got that lease for the same feature through the same
-        INI file, even if the file has been edited since to name other servers.
+        It may if an earlier call got the lease with the same arguments and environment. It also may
+        if it asks for the same kind of seat, from the same servers or through the same INI file.
         """
         lease = shared.lease
         for other in tuple(shared.calls):
@@ -163,7 +168,10 @@ class _Call(NamedTuple):
 
 
 def _forget_old_seats() -> None:
-    """Shrink the cache ``_seats``: drop older entries that have no lease or running checkout."""
+    """Shrink the cache of shared seats by dropping its older entries that are not in use.
+
+    An entry is in use if it has a lease, or if a checkout for it is running.
+    """
     for name, seat in tuple(_seats.items())[: -MOST_KEPT // 2]:
         if (turn := seat.acquiring.lock).acquire(blocking=False):
             if seat.get_used() is None:
@@ -182,7 +190,7 @@ def return_unused_seats() -> None:
 
 
 class LeaseUsers:
-    """A lease that is shared through ``seat``, and the callers that use it now."""
+    """A lease that callers of ``palclient.seat`` share, and which of these callers still use it."""
 
     def __init__(self, lease: Lease, user: int, call: _Call) -> None:
         self.lease = lease
@@ -217,9 +225,10 @@ class SharedSeat:
         self._was_unanswered = False
 
     def get_used(self) -> LeaseUsers | None:
-        """Return the shared lease, or None if there is none.
+        """Return the shared lease with its users, or None if there is no lease.
 
-        A lease does not count once it is returned, or if this is a forked child that inherited it.
+        The result is also None if the lease was checked in, or belongs to the parent of this forked
+        process.
         """
         shared = self.current
         if shared is None or shared.lease._session.is_foreign:  # noqa: SLF001
@@ -234,10 +243,11 @@ class SharedSeat:
         call: _Call,
         client: Client,
     ) -> LeaseUsers:
-        """Add the caller numbered ``user`` to the shared lease; call ``checkout`` if none is valid.
+        """Add a caller of ``palclient.seat`` to the shared lease's users, and return that lease.
 
-        If another thread is checking out already, this waits for it, and the wait counts against
-        the time ``limits``.
+        ``user`` is a number that identifies the caller. If there is no valid lease, this runs
+        ``checkout`` to get one. If another thread is doing that already, this waits for the other
+        thread, within the time ``limits``.
         """
         began, turn = monotonic(), self.acquiring.lock
         until = began + (limits.timeout_s or ONCE_S) + limits.wait_s
@@ -260,7 +270,11 @@ class SharedSeat:
                 turn.release()
 
     def _find_redirected(self, call: _Call) -> Lease | None:
-        """Return the shared lease if it is lost and the settings name other servers; else None."""
+        """Return the shared lease if it is lost and should be moved to other servers; else None.
+
+        The lease should move if ``call``, a new call of ``palclient.seat``, is configured for other
+        servers than the lease.
+        """
         shared = self.get_used()
         if shared is None or not shared.users or shared.lease.valid or call.address is None:
             return None
@@ -269,11 +283,11 @@ class SharedSeat:
         return shared.lease if is_redirected and record.reacquire else None
 
     def _reduce(self, limits: WaitLimits, waited_s: float) -> dict[str, float]:
-        """Return a checkout's ``timeout`` and ``wait``, less the time ``waited_s`` already spent.
+        """Return the ``timeout`` and ``wait`` that are left for a checkout after a delay.
 
-        That time was spent waiting for another thread's checkout. It is taken from ``wait`` (the
-        time in a queue) first, but from ``timeout`` if that thread got no answer. For example, 4 s
-        turn a timeout of 10 s and a wait of 60 s into 10 s and 56 s, or else into 6 s and 60 s.
+        This thread has waited ``waited_s`` seconds for another thread's checkout. If no master
+        answered that checkout, the delay is subtracted from ``timeout``. Otherwise it is subtracted
+        from ``wait``, the time allowed in the queue, and only any rest from ``timeout``.
         """
         queued_s = 0.0 if self._was_unanswered else min(waited_s, limits.wait_s)
         timeout_s = max(limits.timeout_s - (waited_s - queued_s), min(limits.timeout_s, LAST_TRY_S))
@@ -302,7 +316,10 @@ class SharedSeat:
         return self.begin(lease, user, call)
 
     def join(self, user: int) -> LeaseUsers | None:
-        """Add a user to the shared lease, and return that lease; None if no lease is valid."""
+        """Add the caller with the number ``user`` to the shared lease's users; return that lease.
+
+        Returns None, and adds nobody, if there is no valid lease.
+        """
         with self._changing.lock:
             shared = self.current
             if shared is None or not shared.lease.valid:
@@ -311,9 +328,10 @@ class SharedSeat:
             return shared
 
     def begin(self, lease: Lease, user: int, call: _Call) -> LeaseUsers:
-        """Make ``lease`` the lease that later callers share, with ``user`` as its first user.
+        """Make ``lease`` the lease that later callers of ``palclient.seat`` share.
 
-        If it replaces a lost lease, the callers that use the lost lease keep that one.
+        ``user`` and ``call`` identify the caller that has checked it out. Callers that still use an
+        earlier, lost lease are not moved to the new lease.
         """
         shared = LeaseUsers(lease, user, call)
         with self._changing.lock:
@@ -350,7 +368,7 @@ class SharedSeat:
                 return
 
     def return_if_unused(self, shared: LeaseUsers) -> bool:
-        """Check the lease in and return True, unless it still has a user."""
+        """Check in the shared lease if no caller uses it; return whether it was checked in."""
         with self._changing.lock:
             if shared.users:
                 return False
