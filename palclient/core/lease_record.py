@@ -16,55 +16,61 @@ RENEWABLE = (Phase.HELD, Phase.SUSPECT)
 
 
 class LeaseOrigin(Protocol):
-    """The interface through which `core` has the client find another source for a lease.
+    """The callbacks by which `core` asks the client to find another source of seats for a lease.
 
-    ``SourceFinder`` implements it. Its methods read files, so they must be called without the lock
-    of the lease table.
+    For example, a lease that has lost its server may go on with a local license. The client's
+    ``SourceFinder`` implements these methods. They read files, so they must be called without
+    holding the lock of the lease table.
     """
 
     def move_without_request(self, record: LeaseRecord) -> None:
-        """Let a lease that is not valid go on with a local license, loan or trial, if one fits."""
+        """Switch a lease that has lost its seats to a local license, loan or trial, if one fits.
+
+        No server is asked.
+        """
 
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
-        """Read the client's settings again before a lease's claim is sent.
+        """Check for a new local license or changed settings, just before a lease's claim is sent.
 
-        Returns whether to send the claim, and the current time. The claim is not sent if it was put
-        off, or if the lease has moved to another session.
+        The result is a pair: whether to send the claim, and the current time. The first value is
+        False if, for example, the lease now has a new local license, or the settings name other
+        servers.
         """
 
     def end_loan(self, record: LeaseRecord) -> None:
-        """Start to look for another source for a lease whose loan is about to end.
+        """Start a background search for another source for a lease whose loan is about to end.
 
-        This takes the place of the lease's claim, which is cancelled.
+        The claim that was planned for the lease is cancelled, because the search replaces it.
         """
 
 
 class LeaseRecord:
-    """The state of one lease; a client may hold ten thousand.
+    """The client's state of one lease: its grant, its deadlines, and how to get its seats back.
 
     Only ``LeaseTable`` changes a record, under its lock; tests/test_architecture.py checks that.
-    The exceptions are the marks of activity, ``touched_at`` and ``busy``, which the holder sets.
+    The exceptions are ``touched_at`` and ``busy``, which the application's ``Lease`` object sets.
 
     Attributes:
-        id: The id by which the application knows the lease. Servers know it by ``grant.id``, which
-            starts out equal. ``grant.id`` changes when the lease gives its seats back and claims
-            new seats, since servers refuse an id that was returned.
-        returned_id: The id under which the lease has given its seats back, until its next claim.
-        confirmed_at: When the last confirmed request was sent.
-        touched_at: When the user was last active; ``inf`` if the program does not tell.
+        id: The id by which the application knows the lease; it never changes. Servers know the
+            lease by ``grant.id``, which is replaced when the lease gives its seats back.
+        returned_id: The checkout id under which the lease gave its seats back; cleared by its next
+            claim.
+        confirmed_at: When the client sent the latest checkout or renewal that a master confirmed.
+        touched_at: When the user was last active; ``inf`` if the program does not report activity.
         tried_at: When a claim last failed, or the seats were given back.
-        denial: The name of the problem with which the master refused the last claim.
-        reacquire: Claim the seats also after they were lost.
-        may_borrow: Go on with a borrowed seat rather than be lost.
-        change: The `LeaseChange` of a borrowing, extension or return in progress; else None.
+        denial: Why the master refused the last claim, for example "seats-taken".
+        reacquire: True if the client keeps claiming seats after the lease is lost.
+        may_borrow: True if the lease may switch to a borrowed seat instead of being lost.
+        change: The borrowing, extension or return of a loan that is in progress; else None.
         busy: How many ``with lease.busy()`` blocks are running; the lease is not idle meanwhile.
-        error: Why the servers last gave this lease no seat; None since they have given one.
-        is_asked: A server may hold seats, or a place in its queue, under ``grant.id``, although the
-            lease has no seats from it.
-        queues: Claims join the queue of a full pool.
-        origin: The `LeaseOrigin`; None for a lease that has no other source than its servers.
+        error: Why the servers last gave this lease no seat; None once they have given one.
+        is_asked: True if a claim may have left seats, or a place in the queue, at a server under
+            ``grant.id``. That id must then be returned when the lease ends.
+        queues: True if the lease's claims wait in the queue when all seats are taken.
+        origin: Finds other sources for the lease; None if it can only get seats from its servers.
     """
 
+    # Slots save memory: a client may hold ten thousand leases.
     __slots__ = (
         "busy",
         "change",
@@ -107,7 +113,11 @@ class LeaseRecord:
         until: float | None = None,
         error: PalError | None = None,
     ) -> None:
-        """Create the record. For a loan or local license, ``until`` is the instant of its end."""
+        """Create the record of a lease that has just got ``grant`` for ``request``.
+
+        The lease is valid for the grant's ttl, counted from ``sent_at``. A lease on a loan or a
+        local license has no ttl to count, so the caller passes its end as ``until``.
+        """
         self.id = lease_id or grant.id
         self.returned_id = ""
         # Members of the request that the grant lacks; a claim needs them.
@@ -141,7 +151,11 @@ class LeaseRecord:
         self.confirm(sent_at, grant.ttl_s, grant.waited_s)
 
     def confirm(self, sent_at: float, ttl_s: float, waited_s: float) -> None:
-        """Restart the ttl: a master confirmed the request that was sent at ``sent_at``."""
+        """Extend the lease after a master has confirmed a checkout or renewal sent at ``sent_at``.
+
+        The lease is then valid for slightly less than ``waited_s + ttl_s`` seconds from
+        ``sent_at``. ``waited_s`` is how long the request was parked at the master.
+        """
         # Count from the send time: the master starts its ttl later, so the client expires first.
         self.confirmed_at, self.ttl_s = sent_at, ttl_s
         self.valid_until = valid_until(sent_at, ttl_s, waited_s)
@@ -162,7 +176,7 @@ class LeaseRecord:
 
     @property
     def idle_at(self) -> float:
-        """When the user will have been idle for longer than the master allows."""
+        """When the lease becomes idle if its user does nothing more; ``inf`` for never."""
         idle_s = self.grant.idle_s
         return self.touched_at + idle_s if idle_s and not self.busy else inf
 

@@ -1,8 +1,8 @@
-"""The states of a lease and the transitions between them, as a table.
+"""The states of a lease and the transitions between them, as the table ``TRANSITIONS``.
 
-The overview in ``docs/explanation/lease.md`` is generated from it. An event that the table does not
-list for a state is a bug, and raises KeyError. `LeaseTable` makes the transitions, and decides what
-follows from them, such as an event for the application.
+The overview in ``docs/explanation/lease.md`` is generated from this table. An event that the table
+does not list for a state is a bug, and raises KeyError. `LeaseTable` applies the transitions, and
+tells the application about them.
 """
 
 from __future__ import annotations

@@ -59,32 +59,35 @@ class ServerlessUse(Protocol):
     seat_id: str
 
     def end(self) -> None:
-        """End this use of a loan or local license, and record the time in its file.
+        """Stop using this loan or local license for the lease, and store the time of its last use.
 
-        A loan is unlocked for other programs, but is not returned to the servers.
+        A loan is unlocked, so that other programs on this computer can use it. It is not returned
+        to the servers.
         """
 
     def forget(self) -> None:
-        """Unlock the loan for other programs, without recording the time of use in its file.
+        """Let other programs use this lease's loan, without storing the time of its last use.
 
-        It takes no lock, since the garbage collector calls it.
+        The garbage collector may call this at any moment, so it must not wait for a thread lock.
         """
 
 
 class LeaseTable:
     """The leases of one session, and the returns that no master has confirmed yet.
 
-    A lease is either *at the servers*, which renew its seats or are asked for them, or it has a
-    `ServerlessUse`. The application names a lease by ``record.id``. Renewals, claims and returns
-    use ``record.grant.id``.
+    The table keeps two kinds of lease. One kind gets its seats from the servers, which must renew
+    them. The other kind uses a loan, a local license or a trial, and needs no renewal.
+
+    The application knows a lease by ``record.id``. The servers know it by its checkout id,
+    ``record.grant.id``, which may differ.
 
     Args:
         lock: Held while the table is read or changed; any context manager.
-        random: Spreads renewals and claims in time.
-        emit: Called with each event; must not block.
-        wake: Resumes the flows of ``renewal.py``; must not block.
-        find_sources: Called without the lock, with leases that are about to be lost. It moves
-            each lease that can go on with a license file, a loan or the trial.
+        random: Gives random numbers, so that clients do not all renew or claim at the same time.
+        emit: Called with each event for the application; must not block.
+        wake: Resumes the flows that renew, claim and return seats; must not block.
+        find_sources: Called without the lock, with leases that are about to be lost. It switches
+            each of them to a local license, a loan or the trial, if one fits.
     """
 
     def __init__(
@@ -131,12 +134,16 @@ class LeaseTable:
         return not (self._records or self._uses or self.returns or self.dropped)
 
     def list_all(self) -> list[LeaseRecord]:
-        """Return the leases, whatever their source."""
+        """Return all leases in this table, wherever their seats come from."""
         with self.lock:
             return [*self._records.values(), *(use.record for use in self.list_uses())]
 
     def list_uses(self) -> list[ServerlessUse]:
-        """Return the `ServerlessUse` of each lease that has one. Takes no lock."""
+        """Return an entry for each lease that runs on a loan, a local license or a trial.
+
+        Each entry has the lease's record, and methods to stop using that loan or license. This
+        method does not take the table's lock.
+        """
         return list(self._uses.values())
 
     def find_use(self, lease_id: str) -> ServerlessUse | None:
@@ -144,7 +151,11 @@ class LeaseTable:
         return self._uses.get(lease_id)
 
     def is_at_servers(self, lease_id: str) -> bool:
-        """Return whether a lease has seats that the servers renew, or has lost such seats."""
+        """Return whether this table has the lease, and the lease depends on the servers for seats.
+
+        The result is True even while that lease is lost. It is False for a lease that uses a loan,
+        a local license or a trial.
+        """
         return lease_id in self._records
 
     def has(self, lease_id: str) -> bool:
@@ -153,7 +164,10 @@ class LeaseTable:
 
     @property
     def has_any_at_servers(self) -> bool:
-        """Whether any lease has seats that the servers renew, or has lost such seats."""
+        """Whether any lease in this table, valid or lost, depends on the servers for its seats.
+
+        Leases that use a loan, a local license or a trial do not count.
+        """
         return bool(self._records)
 
     # --- for holders of leases ---
@@ -175,7 +189,10 @@ class LeaseTable:
             self._keys[record.grant.id] = record.id
 
     def remove(self, lease_id: str) -> LeaseRecord | None:
-        """Stop renewing a lease that its holder returns; None if it is not in the table."""
+        """Remove a lease that the servers renew, mark it as returned, and return its record.
+
+        The result is None if the table has no such lease. Nothing is sent to the servers.
+        """
         with self.lock:
             record = self._pop(self._keys.get(lease_id, lease_id))
             if record is not None:
@@ -194,10 +211,10 @@ class LeaseTable:
         return record if record is not None and record.grant.id == checkout_id else None
 
     def move_to_loan(self, lease: ServerlessUse, grant: Grant, until: float) -> list[Event] | None:
-        """Let a lease go on with a borrowed seat, which ends at ``until``.
+        """Switch the lease ``lease.record`` to a borrowed seat that ends at the instant ``until``.
 
-        Returns the events that the caller must emit when it holds no lock; None if the application
-        has returned the lease meanwhile.
+        The result is the list of events for the application, which the caller must emit after
+        releasing its locks. The result is None if the application has already returned the lease.
         """
         record = lease.record
         with self.lock:
@@ -220,9 +237,10 @@ class LeaseTable:
     def leave_loan(self, record: LeaseRecord, checkout_id: str, ttl_s: float, now: float) -> None:
         """Turn a lease that uses a loan into a lease that the servers renew as ``checkout_id``.
 
-        From ``now`` on, the lease is valid for at most ``ttl_s`` without a renewal. Call this
-        before sending the request that ends the loan: a master that gets the request keeps the
-        seats only that long, even if its answer is lost.
+        From ``now`` on, the lease is valid for at most ``ttl_s`` seconds unless it is renewed. Call
+        this before asking the master to turn the loan into an ordinary checkout. If the master does
+        so and its answer is lost, it frees the seats after ``ttl_s``, and the lease must have ended
+        by then.
         """
         with self.lock:
             del self._uses[record.id]
@@ -246,9 +264,10 @@ class LeaseTable:
         self.wake()
 
     def begin_change(self, record: LeaseRecord, change: object) -> bool:
-        """Reserve a lease for ``change``: the borrowing, extension or return of a loan.
+        """Record that ``change`` is running for this lease, so that no second change can start.
 
-        Returns False if another change has reserved the lease.
+        A change is the borrowing, extension or return of a loan. The result is True if ``change``
+        may go ahead, and False if another change is already running for the lease.
         """
         with self.lock:
             if record.change is None:
@@ -256,7 +275,10 @@ class LeaseTable:
             return record.change is change
 
     def end_change(self, record: LeaseRecord, change: object) -> None:
-        """Release a lease that `begin_change` has reserved for ``change``; else do nothing."""
+        """Record that ``change`` of a lease's loan has finished, so that another change can start.
+
+        Nothing happens if ``change`` is not the change that is running for this lease.
+        """
         with self.lock:
             if record.change is change:
                 record.change = None
@@ -270,19 +292,26 @@ class LeaseTable:
         self.wake()
 
     def cancel_claim(self, record: LeaseRecord) -> None:
-        """Cancel the planned claim of a lease that has a loan or local license."""
+        """Cancel the request for a server's seat that was planned for the end of a lease's source.
+
+        This is for a lease that uses a loan or a local license.
+        """
         with self.lock:
             record.claim_at = inf
 
     def add_use(self, lease_id: str, lease: ServerlessUse) -> None:
-        """Add a lease that uses a loan or a local license, so that its end is noticed."""
+        """Add a lease that uses a loan or local license, so that the table notices its end."""
         with self.lock:
             self._plan_claim(lease.record, lease.record.confirmed_at)
             self._uses[lease_id] = lease
         self.wake()
 
     def remove_use(self, lease_id: str) -> ServerlessUse | None:
-        """End a lease that uses a loan or a local license; None if the table has no such lease."""
+        """Remove a lease that uses a loan or a local license, and mark it as returned.
+
+        The result is the removed entry, through which the caller releases the loan or license. It
+        is None if the table has no such lease.
+        """
         with self.lock:
             lease = self._uses.pop(lease_id, None)
             if lease is not None:
@@ -290,11 +319,11 @@ class LeaseTable:
             return lease
 
     def give_up(self, lease_id: str, *, now: float) -> None:
-        """Note that the servers must be told to free the seats of the checkout ``lease_id``.
+        """Queue a return, which tells the servers to free the seats of the checkout ``lease_id``.
 
-        This sends nothing itself. The runner sends the return in the background, and repeats it
-        until a master confirms it. It stops after one ttl, or after 60 s if that is longer, since
-        the servers have freed the seats by then anyway.
+        The return is sent in the background, and repeated until a master confirms it. The attempts
+        stop after one ttl, or after 60 s if that is longer. By then the seats have expired at the
+        servers, because nobody has renewed them.
         """
         with self.lock:
             if len(self.returns) < MAX_PENDING_RETURNS:
@@ -333,7 +362,10 @@ class LeaseTable:
         self.wake()
 
     def ids(self) -> tuple[str, ...]:
-        """Return all checkout ids of this table's leases and returns that may still hold seats."""
+        """Return every checkout id under which the servers may still hold seats for this table.
+
+        These are the ids of its leases, and the ids whose return no master has confirmed yet.
+        """
         with self.lock:
             held = [record.grant.id for record in self._records.values()]
             dropped = [key for key in tuple(self.dropped) if key not in self._records]
@@ -342,18 +374,24 @@ class LeaseTable:
     # --- from one source to another; the caller holds the lock, which a client's tables share ---
 
     def has_id(self, record: LeaseRecord, checkout_id: str) -> bool:
-        """Return whether ``record`` is in this table, and holds or claims seats under this id."""
+        """Return whether the lease ``record`` is in this table and has this checkout id.
+
+        The result is always False for a lease that uses a loan.
+        """
         is_local = record.grant.is_local and record.id in self._uses
         return record.grant.id == checkout_id and (is_local or record.id in self._records)
 
     def take_out(
         self, record: LeaseRecord, now: float, *, keeps_id: bool = False
     ) -> ServerlessUse | None:
-        """Remove a lease from this table, as the first step of giving it another source or table.
+        """Remove a lease from this table, before it gets another source or goes to another table.
 
-        Its checkout id is queued for return to the servers, unless ``keeps_id`` is set. The result
-        is the lease's use of a loan or local license, or None. The caller must call ``end()`` on
-        that result after releasing the table's lock.
+        If the servers may hold seats for the lease, their return is queued. With ``keeps_id=True``
+        no return is queued, because the lease goes on using its checkout id.
+
+        If the lease was using a loan or local license, the result stands for that use, and the
+        caller must call its ``end()`` after releasing the table's lock. Otherwise the result is
+        None.
         """
         was_served = self._pop(record.id) is not None
         if (was_served or record.is_asked) and not keeps_id:
@@ -365,9 +403,10 @@ class LeaseTable:
         return self._uses.pop(record.id, None)
 
     def hold_granted(self, record: LeaseRecord, grant: Grant, sent_at: float) -> None:
-        """Put a lease that `take_out` removed into this table, with the seats of a new grant.
+        """Give an existing lease the seats of a server's new ``grant``, and start renewing it here.
 
-        The lease becomes valid and is renewed. ``sent_at`` is when the granted request was sent.
+        The caller must first have removed the lease from its table with `take_out`. ``sent_at`` is
+        when the request for the grant was sent.
         """
         if (record.grant.is_local or record.grant.borrowed_until) and record.touched_at < inf:
             # Without a server no idle time applied. If it counted now, the lease of a user who has
@@ -381,10 +420,11 @@ class LeaseTable:
     def hold_local(
         self, use: ServerlessUse, grant: Grant, until: float, now: float, error: PalError | None
     ) -> None:
-        """Put a lease that `take_out` removed into this table, on a local license or trial.
+        """Switch the existing lease ``use.record`` to a local license or trial, in this table.
 
-        The lease is valid until the instant ``until``. ``error`` is why the servers gave no seat,
-        if the lease uses the trial for that reason.
+        The caller must first have removed the lease from its table with `take_out`. The lease is
+        then valid until the instant ``until``. If it falls back to the trial because the servers
+        gave it no seat, ``error`` is the error of that failed request.
         """
         record = use.record
         record.error = error
@@ -394,9 +434,9 @@ class LeaseTable:
         self.add_use(record.id, use)
 
     def transfer(self, record: LeaseRecord, other: LeaseTable, now: float) -> bool:
-        """Move a lease to the table ``other``; return False if it is not in this table.
+        """Move a lease from this table to the table ``other``, with its seats, loan or license.
 
-        The lease keeps its seats, loan or local license.
+        The result is True if the lease was moved, and False if this table does not have it.
         """
         if not self.has(record.id):
             return False
@@ -410,17 +450,17 @@ class LeaseTable:
         return True
 
     def _revive(self, record: LeaseRecord, event: LeaseEvent) -> None:
-        """Mark a lease as held again, and clear what it has noted about its loss and its claims."""
+        """Mark a lease as held, and clear its fields about an earlier loss and about claims."""
         record.lost_reason = record.returned_id = record.denial = ""
         record.is_asked = record.queues = False
         record.step(event)
 
     def _plan_claim(self, record: LeaseRecord, now: float) -> None:
-        """Set when a lease with a local license or a loan next asks the servers for a seat.
+        """Set when a lease that uses a local license or a loan next asks the servers for a seat.
 
-        For a license that ends at 12:00:00, the first claim is at 11:59:50, and the next ones
-        follow about every 5 s. A lease that uses a trial because the servers gave it no seat also
-        claims once a minute.
+        For example, if its local license ends at 12:00:00, the lease first asks at 11:59:50, and
+        then about every 5 s. A lease that fell back to the trial because the servers gave it no
+        seat asks once a minute throughout the trial.
         """
         if not record.grant.is_local:
             # A shorter loan would be returned in the moment that the lease begins to use it.
@@ -434,7 +474,10 @@ class LeaseTable:
             record.claim_at = min(record.claim_at, now + TRIAL_PAUSE_S)
 
     def note_error(self, record: LeaseRecord, error: PalError | None, now: float) -> None:
-        """Note why the servers gave no seat to a lease with a local license."""
+        """Store the ``error`` of a failed claim by a lease that uses a local license or trial.
+
+        If the lease is still held, its next claim is planned.
+        """
         with self.lock:
             record.error = error
             # Also if it has just run out: a claim that stayed due would be repeated for ever.
@@ -453,7 +496,7 @@ class LeaseTable:
             return self.renews_at
 
     def due(self, now: float) -> tuple[str, ...]:
-        """Return the ids for the next renewal: of the leases that are due, or almost due."""
+        """Return the checkout ids of the leases whose renewal is due at ``now``, or almost due."""
         with self.lock:
             batch = [
                 (record.due_at, record.grant.id)
@@ -469,7 +512,7 @@ class LeaseTable:
         return min(ends, default=-inf)
 
     def features(self, ids: tuple[str, ...]) -> dict[str, str]:
-        """Return the feature of each of these checkout ids that a lease in the table has."""
+        """Map each checkout id in ``ids`` to its lease's feature; skip ids without a lease."""
         with self.lock:
             return {key: record.grant.feature for key in ids if (record := self._find(key))}
 
@@ -488,9 +531,10 @@ class LeaseTable:
                 self._mark_unknown(lease_id, sent_at)
 
     def postpone(self, ids: tuple[str, ...], now: float, pause_s: float) -> None:
-        """Delay by ``pause_s`` the next renewal of those ``ids`` that a request failed to renew.
+        """After a renewal request, put off the leases among ``ids`` that it has failed to renew.
 
-        Without the pause, a renewal that fails at once would be repeated in a busy loop.
+        Their next renewal is due in ``pause_s`` seconds. Without this pause, a renewal that fails
+        at once would be repeated in a busy loop.
         """
         with self.lock:
             for lease_id in ids:
@@ -526,10 +570,11 @@ class LeaseTable:
         self.wake()
 
     def _get_renewable(self, lease_id: str, sent_at: float = inf) -> LeaseRecord | None:
-        """Return the lease with this checkout id if it is still being renewed; else None.
+        """Return the lease with the checkout id ``lease_id`` if it is held or suspect; else None.
 
-        The result is also None if a request sent after ``sent_at`` has already confirmed the lease,
-        so that a late answer to an older renewal is ignored.
+        A caller that handles the answer to a renewal passes the time at which that renewal was sent
+        as ``sent_at``. If a newer request has confirmed the lease since, the answer is out of date,
+        and the result is None.
         """
         record = self._find(lease_id)
         if record is None or record.phase not in RENEWABLE:
@@ -542,7 +587,10 @@ class LeaseTable:
                 yield lease_id, record
 
     def _intern(self, grant: Grant) -> Grant:
-        """Return an equal grant whose strings are shared with the newest lease, to save memory."""
+        """Return a copy of ``grant`` that reuses the equal values of the newest lease's grant.
+
+        This saves memory: thousands of grants can then share one string for the server's name.
+        """
         latest = next(reversed(self._records.values()), None)
         if latest is None:
             return grant
@@ -559,7 +607,7 @@ class LeaseTable:
     # --- expiry ---
 
     def next_change(self) -> float:
-        """Return when the next lease becomes suspect or idle, or ends."""
+        """Return the earliest instant at which any lease becomes suspect, becomes idle, or ends."""
         with self.lock:
             changes = [
                 min(
@@ -574,7 +622,7 @@ class LeaseTable:
             return self.changes_at
 
     def update_states(self, now: float) -> None:
-        """Update and report the leases that became suspect or idle, or ended."""
+        """Mark the leases that are suspect, idle or expired at ``now``, and emit their events."""
         self.move_expired(now)
         events: list[Event] = []
         ended: list[ServerlessUse] = []
@@ -616,7 +664,10 @@ class LeaseTable:
             self.find_sources(expired)
 
     def _give_back(self, record: LeaseRecord, checkout_id: str, now: float) -> None:
-        """Return the seats of a lost lease, and prepare it to claim others under a new id."""
+        """Queue the return of a lost lease's ``checkout_id``, and plan a claim under a new id.
+
+        The lease needs the new id because servers refuse a checkout id that was returned.
+        """
         if checkout_id:
             self.give_up(checkout_id, now=now)
         self._change_id(record)
@@ -631,14 +682,15 @@ class LeaseTable:
         self._keys[record.grant.id] = record.id
 
     def _list_serverless(self) -> list[LeaseRecord]:
-        """Return the leases whose loan or local license has not been reported as ended."""
+        """Return the leases that use a loan, local license or trial, and are not marked as lost."""
         records = [use.record for use in self.list_uses()]
         return [record for record in records if record.phase is Phase.HELD]
 
     def replace_cluster(self, cluster: str | None, now: float) -> None:
-        """Mark as lost each lease that another cluster than ``cluster`` has granted.
+        """Mark as lost each lease whose grant has another cluster id than ``cluster``.
 
-        This is called when the servers at the session's addresses report a new cluster id.
+        This is called when the session's servers start to report the new cluster id ``cluster``.
+        They are then another triad or server, which does not know the earlier grants.
         """
         reason = "the cluster was replaced by another"
         with self.lock:
@@ -665,7 +717,10 @@ class LeaseTable:
     # --- claiming ---
 
     def next_claim(self) -> tuple[float, LeaseRecord | None]:
-        """Return when the next claim is due, and for which lease. Idle leases claim nothing."""
+        """Return the instant of the earliest planned claim, and its lease; ``(inf, None)`` if none.
+
+        A lease whose user is idle is left out until the user is active again.
+        """
         with self.lock:
             claims = [
                 record
@@ -682,7 +737,10 @@ class LeaseTable:
             return (inf, None) if first is None else (self._get_claim_time(first), first)
 
     def claim_now(self) -> None:
-        """Make the claims of lost leases due at once, as after a change of the route."""
+        """Make the lost leases claim their seats at once, instead of at their planned times.
+
+        This is called when the client has a new route to its servers, on which a claim may succeed.
+        """
         with self.lock:
             for record in self._records.values():
                 if record.phase is Phase.LOST and record.claim_at < inf and not record.returned_id:
@@ -690,16 +748,19 @@ class LeaseTable:
         self.wake()
 
     def list_without_seat(self) -> list[LeaseRecord]:
-        """Return the leases whose renewal is overdue or whose claim failed, sorted by their end."""
+        """Return the leases that are suspect, or are lost and still trying to get their seats back.
+
+        They are sorted by the end of their validity, earliest first.
+        """
         with self.lock:
             found = [record for record in self._records.values() if self.lacks_seat(record)]
         return sorted(found, key=lambda record: record.valid_until)
 
     def lacks_seat(self, record: LeaseRecord) -> bool:
-        """Return whether a lease wants seats of this table's servers, and does not get them.
+        """Return whether a lease is suspect, or is lost and still asks the servers for its seats.
 
-        That is so if its renewal is overdue, or its claim has failed. An idle user's lease, which
-        has given its seats back, counts only after it has claimed them again in vain.
+        A lease that gave its seats back because its user was idle is an exception. For that lease,
+        the result is True only after the user is active again and a claim has failed.
         """
         with self.lock:
             if record.id not in self._records or record.phase is not Phase.LOST:
@@ -718,22 +779,29 @@ class LeaseTable:
         return -inf if is_back else record.claim_at
 
     def begin_claim(self, record: LeaseRecord) -> bool:
-        """Mark that a server may hold seats under the lease's checkout id; return the former mark.
+        """Record that a claim is about to be sent for this lease, by setting ``record.is_asked``.
 
-        Call this before sending a claim. If the lease is checked in or moved while the claim is on
-        its way, the mark makes the client return whatever the master grants.
+        If the lease is checked in before the answer comes, that flag makes the client return any
+        seats that the claim gets. The result is True if an earlier claim had already set the flag.
         """
         with self.lock:
             was_asked, record.is_asked = record.is_asked, True
             return was_asked
 
     def undo_claim(self, record: LeaseRecord) -> None:
-        """Clear the mark of `begin_claim`: no server holds seats under the lease's checkout id."""
+        """Record that a lease's failed claim has left no seats or queue place at any server.
+
+        This clears ``record.is_asked``, so that no return is sent for that claim.
+        """
         with self.lock:
             record.is_asked = False
 
     def withdraw_claim(self, record: LeaseRecord, now: float) -> None:
-        """Cancel a lost lease's claim: queue the return of its checkout id, and draw a new id."""
+        """Make the servers free whatever a lost lease's earlier claims may have got.
+
+        The return of the lease's checkout id is queued. The lease gets a new checkout id for its
+        later claims.
+        """
         with self.lock:
             if record.phase is Phase.LOST and record.is_asked and self.has(record.id):
                 self.give_up(record.grant.id, now=now)
@@ -742,7 +810,8 @@ class LeaseTable:
     def accept_claim(self, record: LeaseRecord, served: Served, granted: Granted) -> None:
         """Make a lease valid again with the seats granted to its claim, and emit ``Reacquired``.
 
-        The event is left out if ``refresh()`` has already given the lease the same grant.
+        No event is emitted if the lease already holds these seats. That happens when the
+        application's ``refresh()`` got them while the claim was on its way.
         """
         grant, local = granted.grant, None
         with self.lock:
@@ -780,9 +849,12 @@ class LeaseTable:
         error: PalError | None = None,
         pause_s: float | None = None,
     ) -> None:
-        """Note that a claim was refused, queued or not answered, and plan the next claim.
+        """Record that a lease's claim got no seats, and plan its next claim.
 
-        With ``is_final`` there is no next claim. Otherwise the lease first tries its other sources.
+        If the lease is no longer valid, it switches to a local license, loan or trial. If none of
+        these fits, it is marked as lost with ``reason``. With ``is_final=True``, the lease tries no
+        other source and makes no further claim. ``pause_s`` overrides the usual pause before the
+        next claim.
         """
         if record.phase in RENEWABLE:
             # Its local license has not ended yet, or ``refresh()`` has found a source meanwhile.
@@ -817,9 +889,10 @@ class LeaseTable:
     # --- returning ---
 
     def pending_returns(self, now: float) -> tuple[str, ...]:
-        """Return the checkout ids for the next return request.
+        """Return the checkout ids whose return is queued and not yet confirmed by a master.
 
-        Ids that have waited so long that their seats have expired at the servers are dropped.
+        An id is removed from the queue once it has waited so long that its seats must have expired
+        at the servers.
         """
         while self.dropped:
             lease_id = self.dropped.popleft()
@@ -855,7 +928,7 @@ def is_same_seat(one: Grant, other: Grant) -> bool:
 
 
 def explain_end(grant: Grant) -> str:
-    """Return the reason for the ``Lost`` event of a grant whose time is over."""
+    """Return the text that tells the application why a lease with this grant has run out."""
     if grant.is_local:
         return "the license has ended"
     return "the time for which it was borrowed is over" if grant.borrowed_until else UNCONFIRMED

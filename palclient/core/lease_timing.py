@@ -1,6 +1,7 @@
 """The times that follow from a ttl: how long a lease is valid, when to renew, how long to wait.
 
-Together they must leave a renewal enough time to outlast a failover; ``ttl_check.py`` checks that.
+These times must let a renewal succeed before the lease ends, even if a failover delays the renewal.
+``ttl_check.py`` checks that for a given ttl.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0)
 
     The first attempt is short, so that a dead connection is noticed soon. Later attempts are
     longer, so that a node on a slow network can answer in time. With a ttl of 12 s, the attempts
-    get 1.3, 2, 3 and then 4 s. The longer waits delay no failover, since the other nodes are asked
-    meanwhile.
+    get 1.3, 2, 3 and then 4 s.
 
     Args:
         ttl_s: The ttl of the leases that depend on the answer; None when none is known.
         failures: How many attempts in a row the node left unanswered before this one.
         round_trip_s: The measured round-trip time to the triad.
     """
+    # A long wait does not delay finding a new master: the search asks the other nodes meanwhile.
     if ttl_s is None:
         usual_s = ATTEMPTS_WITHOUT_TTL_S[min(failures, len(ATTEMPTS_WITHOUT_TTL_S) - 1)]
         return usual_s + ROUND_TRIPS * round_trip_s
@@ -54,25 +55,27 @@ def attempt_s(ttl_s: float | None, failures: int = 0, round_trip_s: float = 0.0)
 def valid_until(sent_at: float, ttl_s: float, waited_s: float) -> float:
     """Return the instant until which the client may use a seat that a master has confirmed.
 
-    It lies before the instant at which the master frees the seat, even if the client's clock is 2 %
-    slow. A request that was sent at 100 s, with a ttl of 60 s, gives 100 + 58.8 - 0.25 s.
+    That instant is before the master frees the seat, even if the client's clock is 2 % slow. For
+    example, a request sent at 100 s with a ttl of 60 s gives 158.55 s: the client counts 98 % of
+    the ttl, less a margin of 0.25 s.
 
     Args:
-        sent_at: When the request was *sent* that the master confirmed.
-        ttl_s: How long the master keeps the seat unrenewed.
-        waited_s: How long the request was parked at the master before that.
+        sent_at: When the client sent the checkout or renewal that the master confirmed.
+        ttl_s: How long the master keeps the seat without a renewal.
+        waited_s: How long the request was parked before the master served it and began the ttl.
     """
     return sent_at + CLOCK_MARGIN * (waited_s + ttl_s) - min(MAX_GUARD_S, ttl_s / 20)
 
 
 def renewal_due_at(confirmed_at: float, ttl_s: float, spread: float) -> float:
-    """Return when to renew a lease: 0.9 to 1.0 of a third of its ttl after ``confirmed_at``.
+    """Return when to renew a lease: about a third of its ttl after its last confirmation.
 
-    ``spread``, from 0 to 1, chooses the point in that range.
+    ``spread`` is a random number from 0 to 1 that keeps clients from renewing all at once. With a
+    ttl of 60 s, 0 gives 18 s after ``confirmed_at``, and 1 gives 20 s.
     """
     return confirmed_at + ttl_s / 3 * (EARLY + (1 - EARLY) * spread)
 
 
 def usual_attempt_s(ttl_s: float) -> float:
-    """Return how long a nearby master may take to answer: a twelfth of the ttl, 5 s at most."""
+    """Return the seconds that a master normally has to answer: a twelfth of the ttl, at most 5."""
     return min(LONGEST_ATTEMPT_S, ttl_s / 12)

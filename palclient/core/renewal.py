@@ -37,9 +37,9 @@ EMPTY_S = 5.0
 
 
 def make_renewal_context(context: RequestContext, leases: LeaseTable) -> RequestContext:
-    """Return ``context`` with timeouts and delays that suit the shortest ttl among the leases.
+    """Return ``context`` with timeouts and retry delays scaled to the shortest ttl of the leases.
 
-    A renewal or a claim must be able to try several nodes before that lease ends.
+    A renewal or a claim then has time to try several nodes within that ttl.
     """
     context, ttl_s = context.update(), leases.ttl_s
     if ttl_s is None:
@@ -58,8 +58,8 @@ def keep_renewing(
 ) -> Flow[None]:
     """Renew the leases that are due, many in one request, for as long as the flow runs.
 
-    ``has_parent`` is called before each request. It returns False in a worker process whose parent
-    has ended, and all leases are then given up.
+    ``has_parent`` is called before each request. It returns False if this is a worker process whose
+    parent process has ended. The flow then reports all its leases as lost, and queues their return.
     """
     while True:
         event = yield Step(wake_at=_as_wake_time(leases.next_due()))
@@ -92,18 +92,22 @@ def _renew(
 
 
 def _relax(policy: RetryPolicy, left_s: float) -> RetryPolicy:
-    """Return the retry policy for a renewal, which gives a slow master more time to answer.
+    """Return a copy of ``policy`` that gives a slow master more time to answer a renewal.
 
-    The other nodes are asked only after an eighth of ``left_s``, the time until the leases end, or
-    after 5 s if that is sooner. Otherwise all clients of a busy master would open connections to
-    the other two nodes at once.
+    ``left_s`` is the time until the leases end. The client waits an eighth of it, but at most 5 s,
+    before it also asks the other nodes. Without this wait, all clients of a busy master would open
+    connections to the other two nodes at once.
     """
     relaxed = policy.relaxed()
     return replace(relaxed, stagger_s=max(relaxed.stagger_s, min(LONGEST_ATTEMPT_S, left_s / 8)))
 
 
 def keep_watching(leases: LeaseTable, context: RequestContext) -> Flow[None]:
-    """Report leases that become suspect, end, or belong to a cluster that was replaced."""
+    """Update the states of the leases as time passes, and emit their events; never ends.
+
+    A lease becomes suspect if its renewal is overdue. It is lost if its time runs out, or if its
+    servers start to report another cluster id.
+    """
     generation = context.knowledge.topology.generation
     while True:
         event = yield Step(wake_at=_as_wake_time(leases.next_change()))
@@ -189,14 +193,17 @@ def _claim(
 
 
 def _is_only_unsigned(ended: Unanswered) -> bool:
-    """Return whether a server answered without proof of its license, and none with that proof."""
+    """Return whether the request got answers, but none with a valid signature and license."""
     return not ended.answered and any(
         each.outcome == Outcome.NOT_SIGNED.value for each in ended.probes
     )
 
 
 def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -> Flow[None]:
-    """Send the queued returns until a master confirms them, or their seats must have expired."""
+    """Send the queued returns of seats to the master, for as long as the flow runs.
+
+    Each return is repeated until a master confirms it, or until its seats must have expired.
+    """
     while True:
         ids = leases.pending_returns(now)
         if not ids:

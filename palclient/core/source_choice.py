@@ -1,7 +1,8 @@
 """Where a lease gets its seats from: a local license, the servers, a loan, or the trial.
 
-A checkout, ``refresh()`` and a lease whose source has ended all ask `choose_source`, try what it
-names, and ask again, until a source gives seats or none is left.
+`choose_source` is used for a new checkout, for ``refresh()``, and when a lease's source has ended.
+The caller tries the source that it returns, and calls it again until a source gives seats or none
+is left.
 """
 
 from __future__ import annotations
@@ -53,13 +54,14 @@ class AllowedSources(Value):
     """The facts about a lease from which `choose_source` decides which sources it may use.
 
     Attributes:
-        has_file: The program has passed ``license_file``.
-        has_trial: The program has passed ``trial_file``.
+        has_file: The program has named a local license, with the argument ``license_file``.
+        has_trial: The program has named a trial, with the argument ``trial_file``.
         has_loans: The user has borrowed seats, of whatever feature.
         shares_loan: Another program uses a loan that DUP_GROUP lets this lease share.
-        offline: When a loan is used: ``auto`` after the servers, ``prefer`` before, or ``never``.
-        may_wait: The caller waits in the queue of a full pool.
-        held: The source of the lease, if the lease is valid.
+        offline: When to try a loan: ``auto`` after the servers, ``prefer`` before them, or
+            ``never``.
+        may_wait: The application is willing to wait in the queue if all seats are taken.
+        held: The source that gives the lease its seats now; None if it has no seats.
     """
 
     has_file: bool = False
@@ -74,11 +76,12 @@ class AllowedSources(Value):
 def choose_source(
     allowed: AllowedSources, tried: Collection[Source], answer: Answer | None
 ) -> Source | None:
-    """Return the source that a lease tries next; None if none is left.
+    """Return the next source from which a lease should try to get seats; None if none is left.
 
-    ``answer`` says why the servers last gave no seat; it is None if they have not been asked. For
-    example, a caller who may wait and has a loan tries the license file and then the servers. If
-    the pool is full, it tries the loan and then the queue, but never the trial.
+    ``tried`` has the sources that have failed so far. ``answer`` says why the servers gave no seat;
+    it is None if they have not been asked. The usual order is: local license, servers, loan, and
+    then either the queue (if all seats are taken) or the trial (if, for example, no server
+    answered).
     """
     # A valid seat is not given up for a loan. A valid seat, loan or bought license is not given up
     # for the trial.
@@ -106,7 +109,10 @@ def choose_source(
 
 
 def read_answer(error: PalError | None) -> Answer | None:
-    """Classify the error with which a request for seats has failed; None if there is no error."""
+    """Return the kind of reason for which the servers gave no seat, such as a full pool.
+
+    ``error`` is the error of the failed request for seats. If it is None, so is the result.
+    """
     if isinstance(error, ConfigError):
         # An IniError without a line is about a file that is missing or has no SERVERNAME.
         is_unset = error.reason == "no-server" or (isinstance(error, IniError) and not error.line)
@@ -126,9 +132,9 @@ def choose_refusal(
 ) -> LocalLicenseRefused | None:
     """Choose which error to show when no source gave seats: the license file's or the trial's.
 
-    The trial's error is preferred only if nothing suggests that the user has bought a license. If
-    the servers did not answer, for example, they may have seats for the user, and "the trial has
-    ended" would mislead.
+    The result is ``of_file`` if the user may have bought a license: the file has a license that was
+    refused, or the servers did not answer (``answer``). Such a user would be misled by "the trial
+    has ended". Otherwise the result is ``of_trial``, or ``of_file`` if the trial gave no error.
     """
     may_have_bought = answer is Answer.SILENT or (of_file and of_file.cause not in _NOTHING_BOUGHT)
     return of_file if may_have_bought else of_trial or of_file

@@ -4,8 +4,9 @@ A renewal is sent after a third of the ttl at the latest. If the master has just
 the ttl must cover the failover, one unanswered attempt at the old master, two requests to the other
 nodes, and the time that the new master needs for the renewals of all clients.
 
-With a ttl of 60 s, 38.8 s are left, allowing for a slow clock. The unanswered attempt takes 5 s,
-the two requests 1 s, and the renewals 1 s. So the failover may take up to 31.8 s.
+For example, with a ttl of 60 s the renewal is sent after 20 s. The client trusts only 98 % of the
+ttl, so 38.8 s are left. The unanswered attempt takes 5 s, the two requests 1 s, and the renewals 1
+s. So the failover may take up to 31.8 s.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ def estimate_renewal_s(ttl_s: float, failover_s: float) -> float:
 
 
 def outlasts(ttl_s: float, failover_s: float) -> bool:
-    """Return whether a lease of this ttl outlasts a failover, both in seconds."""
+    """Return whether a lease with this ttl stays valid through a failover of ``failover_s``."""
     return SHARE * ttl_s >= estimate_renewal_s(ttl_s, failover_s) - ROUNDING_S
 
 
 def least_ttl_s(failover_s: float) -> float:
-    """Return the shortest ttl that outlasts a failover, both in seconds."""
+    """Return the shortest ttl that keeps a lease valid through a failover of ``failover_s``."""
     low, high = 0.0, (failover_s + LONGEST_ATTEMPT_S + PROBES_S + SPREAD_S) / SHARE
     # Bisection: after 60 halvings the interval is smaller than a float can show.
     for _ in range(60):
@@ -61,9 +62,8 @@ def check_fit(
 ) -> Flow[None]:
     """Call ``on_too_short`` if the leases' ttl is too short to outlast a failover. Checks once.
 
-    The failover time comes from the master's status. The status is requested only after one master
-    has served for a third of a ttl. So a short-lived process never sends that request, and a newly
-    elected master is not burdened with it.
+    The flow first waits until the same master has served for a third of a ttl. It then asks that
+    master for the triad's failover time.
 
     Args:
         leases: The leases of the client.
@@ -74,6 +74,8 @@ def check_fit(
     while not leases.has_any_at_servers or leases.ttl_s is None:
         event = yield Step()
         now = event.now
+    # Wait first, so that a short-lived process never sends the status request, and a newly elected
+    # master is not burdened with it.
     is_stable = False
     while not is_stable:
         term = context.update().knowledge.topology.term
