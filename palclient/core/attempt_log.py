@@ -57,10 +57,10 @@ class AttemptLog:
         self._newest.append(probe)
 
     def probes(self) -> tuple[Probe, ...]:
-        """Return the failed attempts to reach the master.
+        """Return the failed attempts to reach the master, oldest first.
 
-        The latest 60 come last, one by one. Before them come the older attempts, with one counted
-        entry for each address and outcome.
+        Each of the latest 60 attempts has its own entry. Older attempts with the same address and
+        outcome share one entry, which counts them.
         """
         return (*self._older.values(), *self._newest)
 

@@ -15,21 +15,19 @@ FITS = 8
 
 
 class BatchSize(Value):
-    """How many checkout ids the next renewal or return may name. Such a request is a *batch*.
+    """The limit on how many checkout ids the client puts into one renewal or return request.
 
-    Some networks drop large packets without notice (a wrong path MTU). There a small batch is
-    answered, and a large batch never is. So the limit falls after a timeout, and rises again after
-    answers.
+    Some networks silently drop large packets, so that a request with many ids is never answered.
+    The limit therefore falls after a timeout, and doubles after enough answered requests.
 
-    For example, a batch of 1000 ids times out, and the limit becomes 500. That batch times out too,
-    and the limit becomes 8. After 125 answered batches of 8 ids, a batch of 16 is tried. If that
-    times out, the limit returns to 8, and 500 answers are needed for the next try.
+    For example, timeouts lower the limit from 1000 to 500, and then to 8. After 125 answered
+    requests with 8 ids each, the client tries 16 ids.
 
     Args:
-        limit: The most ids in the next batch.
-        safe: The limit before it was last doubled, to return to after a timeout; 0 for none.
-        passed: How many batches of ``limit`` ids have been answered.
-        needed: How many must be answered before the limit is doubled.
+        limit: The most ids in the next request.
+        safe: The limit before it was last doubled, which a timeout restores; 0 if there is none.
+        passed: How many requests with ``limit`` ids have been answered.
+        needed: How many such requests must be answered before the limit is doubled.
     """
 
     limit: int = MAX_IDS
@@ -38,16 +36,20 @@ class BatchSize(Value):
     needed: int = FIRST_NEEDED
 
     def next_batch(self, request: Request) -> Request:
-        """Return a renewal or return cut down to as many checkout ids as the network passes."""
+        """Return ``request`` with its list of checkout ids cut down to the present size limit.
+
+        Only renewals and returns have such a list. Any other request is returned unchanged.
+        """
         if isinstance(request, ReturnRequest) and self.limit < MAX_IDS:
             # A program that is exiting has no time to find the right size by further timeouts.
             return limited(request, min(self.limit, FITS))
         return limited(request, self.limit)
 
     def after_timeout(self, size: int) -> BatchSize:
-        """Return the new limit on ids after a request with ``size`` checkout ids timed out.
+        """Return the lowered limit on checkout ids per request, after a request has timed out.
 
-        The limit is lowered, since the network may be dropping large packets.
+        ``size`` is the number of ids in that request. The network may have dropped the request for
+        being too large.
         """
         if size == 1:
             return self
@@ -63,9 +65,9 @@ class BatchSize(Value):
         return BatchSize(limit=min(size // 2, FITS), needed=needed)
 
     def after_answer(self, size: int) -> BatchSize:
-        """Return the new limit on ids after a request with ``size`` checkout ids was answered.
+        """Return the new limit on ids per request, after one with ``size`` ids was answered.
 
-        The limit doubles once enough requests of the full size have been answered.
+        The limit doubles once enough requests with as many ids as it allows have been answered.
         """
         if size < self.limit or self.limit == MAX_IDS:
             return self

@@ -36,7 +36,10 @@ _NOT_LINKED = {"unreachable", "no_quorum", "starting"}
 
 
 class Mismatch(Enum):
-    """How an entry of SERVERNAME differs from the triad. The values are stable, for programs."""
+    """The kinds of fault that a check of SERVERNAME against the triad's servers can find.
+
+    Programs may rely on the string values, which do not change between releases.
+    """
 
     NO_ANSWER = "no-answer"  #: the server cannot be asked; its name may be right
     OTHER_NAME = "other-name"  #: no answer, and the triad's server there has another name or port
@@ -50,12 +53,12 @@ class Mismatch(Enum):
 
 
 class IdentityFinding(Value):
-    """One entry of SERVERNAME that is not the server that it should be.
+    """A fault found at one entry of SERVERNAME, such as an entry that leads to another triad.
 
     Attributes:
-        mismatch: what is wrong.
-        position: the entry, from 0.
-        message: a sentence without a full stop, for people.
+        mismatch: The kind of fault.
+        position: The index of the entry in SERVERNAME, from 0.
+        message: A description of the fault for people, without a full stop.
     """
 
     mismatch: Mismatch
@@ -94,13 +97,12 @@ def compare_answers(
 ) -> tuple[IdentityFinding, ...]:
     """Return the mistakes in SERVERNAME that the servers' answers so far reveal.
 
-    That a server has not answered is not reported as a mistake by itself.
-
     Args:
-        topology: what the client knows.
-        names: the names that the triad reports for its servers, in order, if known. An entry whose
-            server has not answered is reported if it differs from its name here.
-        unknown: the hosts that this computer cannot resolve.
+        topology: What the client has learned from those answers.
+        names: The names of the triad's servers, as one of them reports them; empty if unknown. An
+            entry of SERVERNAME that does not answer counts as a mistake only if it differs from the
+            name at the same position in ``names``.
+        unknown: The host names that this computer cannot resolve.
     """
     entries = tuple(node.endpoint for node in topology.nodes)
     nodes = [
@@ -119,7 +121,9 @@ def compare_answers(
 
 
 def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
-    """Return a finding for each server whose license or options differ from most others'.
+    """Return a finding for each server whose license or options file differs from the majority's.
+
+    In this example, the second of three servers reports another hash of its license files:
 
     >>> files = [(("licenses", digest),) for digest in "121"]
     >>> nodes = [
@@ -189,8 +193,8 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
 def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     """Return the status of one node of the triad that most of the answering nodes belong to.
 
-    A wrong SERVERNAME may mix servers of several triads. On a tie, a node that knows a master wins.
-    The result is None if no node has answered.
+    A wrong SERVERNAME may mix servers of several triads. If two triads have equally many answering
+    nodes, a node that knows a master is preferred. The result is None if no node has answered.
     """
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)
@@ -267,7 +271,10 @@ def _may_be_same_name(entry: Endpoint, name: str, outcome: str) -> bool:
 
 
 def _is_listed(entry: Endpoint, names: Sequence[str]) -> bool:
-    """Return whether an entry of SERVERNAME is among the triad's names, with or without domain."""
+    """Return whether ``entry`` of SERVERNAME is one of the server names in ``names``.
+
+    A host name without a domain also matches: ``lic1`` matches ``lic1.example.com``.
+    """
     return any(
         _may_be_same_name(entry, name, "")
         for name in names

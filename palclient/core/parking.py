@@ -18,12 +18,12 @@ ANSWER_MARGIN_S = 0.25
 def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -> Parking | None:
     """Return how long a node may park a request that has ``remaining_s`` left until its deadline.
 
-    The result is None if that is less than a second. The node waits for a master whose term is
-    above ``after_term``.
+    The result is None if the node could not park it for a whole second. The node is to wait for a
+    master whose term is above ``after_term``.
 
-    ``has_answered`` says that the node has answered earlier in this search for the master. If it
-    has not, it must answer before the deadline: with 10 s left, it may wait 9 s. The client can
-    then report that the node runs but has no master, instead of reporting it as dead.
+    ``has_answered`` is True if the node has already answered during this search for the master. If
+    it is False, the parking ends shortly before the deadline, for example after 9 of 10 s. The
+    node's answer then arrives in time to show that it is running.
     """
     remaining_s = min(remaining_s, MAX_PARK_S + ANSWER_MARGIN_S)
     wait_s = min(
@@ -33,16 +33,20 @@ def choose_parking(remaining_s: float, *, after_term: int, has_answered: bool) -
 
 
 def may_hold_again(attempt: Attempt, problem: Problem, now: float, *, failed_term: int) -> bool:
-    """Return whether to park the request again at once at a node that answered with ``problem``.
+    """Return whether to send a refused request straight back to the same node, to be parked.
 
-    That is useful in three cases: the node was not allowed to hold the request; it held the request
-    for at least half of the allowed time; or it named a master that the client has since seen fail.
-    In any other case the node would refuse again at once, in a tight loop.
+    The result is True only if the node is likely to park the request instead of refusing it again
+    at once:
+
+    - If the node named a master: that master is known to have failed, and the refused request did
+      not yet ask the node to wait for a later one.
+    - If the node named no master: the refused request did not allow parking, or the node parked it
+      for at least half of the allowed time.
 
     Args:
-        attempt: What the node was asked.
-        problem: Its answer.
-        now: When it came.
+        attempt: The request that the node has refused.
+        problem: The node's refusal.
+        now: When the refusal came.
         failed_term: The highest term whose master has failed.
     """
     parking = attempt.parking

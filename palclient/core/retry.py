@@ -42,11 +42,14 @@ class RetryPolicy(Value):
     """How a client repeats a request that a node did not answer.
 
     Args:
-        wait: A tenacity wait strategy or function; jitter is added to it. None waits exponentially
-            longer, from ``probe_s`` to ``longest_s``.
+        wait: A tenacity wait strategy or function that gives the delay before a node is asked
+            again; jitter is added to it. With None, the delay doubles from ``probe_s`` up to
+            ``longest_s``.
         probe_s: The shortest delay between two attempts at one node, in seconds.
-        stagger_s: How late an answer must be before the next node is asked, too, in seconds.
-        longest_s: The longest delay without ``wait``: a triad that comes back is found within it.
+        stagger_s: How long to wait for a node's answer before also asking the next node, in
+            seconds.
+        longest_s: The longest delay between two attempts at one node if ``wait`` is None, in
+            seconds.
     """
 
     wait: Callable[[RetryCallState], float] | None = None
@@ -78,9 +81,9 @@ class RetryPolicy(Value):
     ) -> float:
         """Return the seconds to wait before asking a node that has failed ``failures`` times.
 
-        ``elapsed_s`` is the time since the request began. ``random`` supplies the jitter; ``luck``
-        is its older name, and one of the two is required. Raises ConfigError if the policy's
-        ``wait`` strategy raises an error.
+        ``random`` is a function like ``random.random``, which supplies the jitter. It is required,
+        but may also be passed under its older name ``luck``. ``elapsed_s`` is the time since the
+        request began. Raises ConfigError if the policy's ``wait`` strategy raises an error.
         """
         random = random or luck
         if random is None:
@@ -95,10 +98,10 @@ class RetryPolicy(Value):
         return max(self.probe_s, base_s) * (1 + JITTER * random())
 
     def within(self, ttl_s: float) -> RetryPolicy:
-        """Return the policy for renewing leases that have this ttl.
+        """Return the retry policy for renewing leases whose ttl is ``ttl_s`` seconds.
 
-        Its delay does not grow, and is at most ttl/24, so that a renewal finds a new master before
-        the lease ends.
+        The delay between attempts is constant, and at most a 24th of the ttl. After a failover, the
+        renewal thus finds the new master before the leases end.
         """
         probe_s = max(LEAST_PROBE_S, min(self.probe_s, ttl_s / 24))
         return RetryPolicy(
@@ -124,9 +127,10 @@ def _is_wait_strategy(wait: object) -> bool:
 
 
 def _evaluate(wait: Callable[[RetryCallState], float], failures: int, elapsed_s: float) -> float:
-    """Return the delay in seconds that a tenacity wait strategy gives after ``failures`` tries.
+    """Return the seconds to wait after ``failures`` tries, by the tenacity strategy ``wait``.
 
-    The strategy sees a ConnectionError as the outcome. Raises ConfigError if the strategy fails.
+    The strategy is told that the last try raised ConnectionError, and that ``elapsed_s`` seconds
+    have passed since the first. Raises ConfigError if the strategy itself raises an error.
     """
     from tenacity import RetryCallState, Retrying
 

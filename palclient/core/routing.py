@@ -70,14 +70,17 @@ def ask_master(
 def ask_within(
     request: Request, context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[Served | Unanswered]:
-    """Ask the master for at most ``timeout_s`` seconds; 0 asks each node once."""
+    """Send a request to the master, and return its reply or why no master answered.
+
+    The flow gives up after ``timeout_s`` seconds. If ``timeout_s`` is 0, it asks each node once.
+    """
     return ask_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
 
 
 def _plan_attempt(
     request: Request, context: RequestContext, now: float, deadline: float
 ) -> Attempt | None:
-    """Return the attempt that sends the request to the known master alone.
+    """Build the first HTTP call for a request, addressed to the node that is known as master.
 
     The result is None if no master is known, its port is unknown, or the deadline has passed.
     """

@@ -7,14 +7,14 @@ from math import inf
 
 
 class Schedule:
-    """The earliest instant at which each node may be asked, during one search for the master.
+    """Says when a search for the master may send its request to each node.
 
-    Nodes are indices in SERVERNAME.
+    A node is identified by its index in SERVERNAME.
 
     Args:
-        order: The nodes, the first to ask first.
-        alone_until: Until when only the first of them is asked.
-        once: Whether each node is asked only once.
+        order: The nodes, in the order in which they get the request.
+        alone_until: Before this instant, only the first node in ``order`` gets the request.
+        once: If True, no node gets the request a second time.
     """
 
     def __init__(self, order: tuple[int, ...], *, alone_until: float, once: bool) -> None:
@@ -28,60 +28,72 @@ class Schedule:
         self._more_at = -inf
 
     def is_alone(self, now: float) -> bool:
-        """Return whether only one node may be asked at ``now``, while the others must wait."""
+        """Return whether the search for the master may send requests to only one node at ``now``.
+
+        The likely master gets a short head start. The result is False once that time is over, and
+        the other nodes may get the request too.
+        """
         return now < self._alone_until
 
     def due(self, now: float) -> Iterator[int]:
-        """Yield the nodes that may be asked at ``now``.
+        """Yield the nodes to which the search for the master may send its request at ``now``.
 
-        The nodes are checked lazily. If the caller asks a yielded node and calls `note_asked`, the
-        following nodes may no longer be due.
+        Each node is checked only when the iteration reaches it. So a `note_asked` call inside the
+        caller's loop can still postpone the nodes that follow.
         """
         for node in self._list_eligible(now):
             if self._get_due_at(node) <= now:
                 yield node
 
     def next_at(self, now: float, busy: Collection[int]) -> float:
-        """Return the next instant at which `due` may yield a node that is not in ``busy``.
+        """Return the next instant at which the search for the master may have a node to send to.
 
-        ``busy`` has the nodes that have not answered their last request yet.
+        The nodes in ``busy`` are left out, because their last request is still unanswered.
         """
         dues = [self._get_due_at(node) for node in self._list_eligible(now) if node not in busy]
         return min([*dues, self._alone_until] if self.is_alone(now) else dues, default=inf)
 
     def note_asked(self, node: int, *, again_at: float, more_at: float) -> None:
-        """Note that a node has just been asked, and may be asked again at ``again_at``.
+        """Record that the search for the master has just sent its request to ``node``.
 
-        If that was its first request, the nodes that were not asked yet must wait until
-        ``more_at``.
+        That node may get the request again at ``again_at``. If this was the node's first request,
+        the nodes that have had none yet must wait until ``more_at``, so that they start one by one.
         """
         if node not in self._again_at:
             self._more_at = more_at
         self.ask_again(node, again_at)
 
     def ask_again(self, node: int, at: float) -> None:
-        """Let a node be asked again from ``at`` on."""
+        """Let the search for the master send its request to ``node`` again from the instant ``at``.
+
+        In a search that tries each node only once, the node is marked as finished instead.
+        """
         self._again_at[node] = inf if self._once else at
 
     def ask_alone(self, node: int, *, until: float) -> None:
-        """Allow no other node than this one to be asked before the instant ``until``."""
+        """Let the search for the master send requests to ``node`` alone, until ``until``."""
         self._alone, self._alone_until = node, until
 
     def ask_others(self, now: float) -> None:
-        """End the wait for the first node, so that the search may ask a further node at ``now``."""
+        """Let the search for the master send its request to a further node from ``now`` on.
+
+        This ends the head start of the node that was tried before, for example because it has
+        failed.
+        """
         self._alone_until = min(self._alone_until, now)
         self._more_at = now
 
     def ask_all(self, now: float) -> None:
-        """Let every node be asked at once."""
+        """Let the search for the master send its request to every node from ``now`` on."""
         if not self._once:
             self._again_at = dict.fromkeys(self._order, now)
         self.ask_others(now)
 
     def expedite(self, node: int, now: float) -> bool:
-        """Allow a node to be asked at once, and return True.
+        """Let the search for the master send its request to ``node`` at ``now``, ahead of its turn.
 
-        Return False instead if each node is asked only once, and this node has had its turn.
+        The result is True if the node may now get the request. It is False if the search tries each
+        node only once, and has already tried this node.
         """
         if self._again_at.get(node) == inf:
             return False
@@ -90,7 +102,7 @@ class Schedule:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether no node is left to ask, in a search that asks each node only once."""
+        """Whether a search for the master that tries each node only once has tried all of them."""
         return all(self._again_at.get(node) == inf for node in self._order)
 
     def _list_eligible(self, now: float) -> tuple[int, ...]:

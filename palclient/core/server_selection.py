@@ -1,19 +1,22 @@
 """Search for the master when it is unknown, answers late, or has failed.
 
-A node is *late* if it has not answered within ``RetryPolicy.stagger_s`` and a round trip. A *hint*
-is a standby's answer that names the master. The rules of the search are:
+The search sends a request, such as a checkout, to the nodes until a master answers it. A node is
+*late* if it has not answered within ``RetryPolicy.stagger_s`` plus a round trip. A *hint* is a
+standby's answer that names the master. The rules are:
 
-1. With no master known, the first node of SERVERNAME is asked alone. A master that has failed is
-   asked last.
-2. When that node is late, fails, or is not master, the request is at once parked at the next node
-   (``parking.py``), and at the last node when the second is late, fails or refuses too. A master
-   that has failed is first asked without parking.
-3. A hint is followed at once if its term is newer than that of any master that has failed, but not
-   to a node that has yet to answer a request.
-4. A node that did not answer is asked again after ``RetryPolicy.delay_s``, without parking. At a
-   node that answered, the request may be parked again. Within ``RetryPolicy.probe_s`` a node is
-   asked at most three times: when it is due, after a hint, and to park the request.
+1. If no master is known, the request first goes only to the first node of SERVERNAME. A master that
+   has failed comes last in the order.
+2. If a node is late, fails, or is not master, the request also goes to the next node. That node may
+   park it until there is a master (``parking.py``). A master that has failed must first answer a
+   request without parking.
+3. After a hint, the request goes to the named master at once. The hint is ignored if the master of
+   its term or a later term has failed, or if a request to the named node is still unanswered.
+4. A node that did not answer gets the request again after ``RetryPolicy.delay_s``, without parking.
+   A node that did answer may be asked to park the request again.
 5. The first answer of a current master ends the search, and all other calls are cancelled.
+
+Within ``RetryPolicy.probe_s``, a node gets at most three requests: one in its turn, one after a
+hint, and one to park.
 """
 
 from __future__ import annotations
@@ -57,11 +60,11 @@ class RequestContext(Value):
 
     Attributes:
         ttl_s: The ttl of the client's leases, in seconds; None while none is known.
-        via: The route over which the calls are sent; see ``Step``.
-        get_route: Returns the client's present route to these servers. The route changes when the
-            settings give the servers other names, or TLS.
-        on_silence: Called again and again while no master answers, to look for changed settings;
-            must not block. If it returns True, the search is given up.
+        via: The route over which the calls are sent.
+        get_route: Returns the client's present route to the same servers. It differs from ``via``
+            after the settings have changed, for example to turn TLS on.
+        on_silence: Called repeatedly while no master answers; must not block. It returns True if
+            the client's settings now name other servers, and the search for the master then ends.
     """
 
     knowledge: Knowledge
@@ -82,12 +85,12 @@ class Unanswered(Value):
     """The result of a request that no master has answered in time.
 
     Attributes:
-        probes: The attempts, and how each has failed.
+        probes: The attempts to send the request, and how each has failed.
         answered: How many nodes gave any answer.
-        master_named: One of these nodes knows a master.
-        may_have_acted: A node may have carried out the request, although no answer says so.
-        lacks_feature: Most nodes have proved that their license has no line for the feature, and
-            no other node has answered.
+        master_named: True if a node's answer showed that there is a master.
+        may_have_acted: True if a node may have carried out the request despite the failure.
+        lacks_feature: True if the signed licenses of most nodes lack the requested feature, and no
+            other node has answered.
     """
 
     probes: tuple[Probe, ...]
@@ -131,12 +134,13 @@ def search_master(
     """Ask the nodes until the master answers ``request``; return its reply, or why none came.
 
     Args:
-        request: What to ask.
+        request: The request for the master, such as a checkout.
         context: What is known of the triad, and the retry policy.
         now: When the request began.
         deadline: When to give up.
-        once: Ask each node only once.
-        begun: An attempt that was begun at ``now``, and its first event.
+        once: If True, each node is asked only once.
+        begun: Given if the caller has already sent the request to the known master, without
+            success. It holds that attempt, and the answer, failure or wake-up that followed.
     """
     search = MasterSearch(request, context, now=now, deadline=deadline, once=once)
     end: Served | Unanswered | None = None
@@ -186,7 +190,8 @@ class _NodeState:
 class MasterSearch:
     """One search for the master: decides which node to ask next, and what each answer means.
 
-    Only ``search_master`` uses it, which calls `next_step` and `take` in turn.
+    The flow ``search_master`` drives it in a loop. It gets the calls to send from `next_step`, and
+    passes each answer or failure to `take`.
     """
 
     def __init__(
@@ -233,7 +238,10 @@ class MasterSearch:
         )
 
     def resume(self, attempt: Attempt) -> None:
-        """Adopt the attempt that ``ask_master`` has already started at the known master."""
+        """Make this search for the master track a request that was sent before the search began.
+
+        ``attempt`` is the request that ``ask_master`` sent to the node that it knew as master.
+        """
         self.calls = attempt.call.id
         self.open[attempt.call.id] = attempt
         self._note_asked(attempt.call.node, attempt.began)
@@ -251,10 +259,10 @@ class MasterSearch:
         return None if wake_at == inf else wake_at
 
     def _suspect_late_master(self, now: float) -> None:
-        """Count a master whose answer is late as failed, for this search.
+        """If the known master has not answered promptly, treat it as failed during this search.
 
-        The other nodes are then asked to hold the request until there is a master of a later term.
-        Otherwise they would only answer with the name of the late master.
+        Requests to the other nodes then ask them to wait for a master of a later term. Without
+        that, those nodes would just point the client back to the master that is not answering.
         """
         for attempt in self.open.values():
             if self._is_late(attempt, now):
@@ -296,10 +304,11 @@ class MasterSearch:
         self.schedule.note_asked(node, again_at=now + policy.probe_s, more_at=now + gap_s)
 
     def _take_master_term(self, node: int) -> int | None:
-        """Return the term in which this node is thought to be master; None if it is not.
+        """Return the term in which ``node`` is thought to be master; None if it is not thought so.
 
-        A node is thought to be master if the client's topology says so, or if another node has just
-        named it as master. Such a hint is cleared here, so it applies to one request only.
+        Either the client already knows the node as master, or another node has just named it as
+        master. In the second case, this method forgets that report, so that it counts for one
+        request only.
         """
         topology = self.context.knowledge.topology
         if topology.master == node:
@@ -327,7 +336,7 @@ class MasterSearch:
 
     @property
     def _late_s(self) -> float:
-        """After how many seconds without an answer the next node is asked too."""
+        """The seconds that the search waits for a node's answer before also asking the next."""
         return self.context.policy.stagger_s + self.context.knowledge.topology.round_trip_s
 
     def _is_late(self, attempt: Attempt, now: float) -> bool:
@@ -336,7 +345,11 @@ class MasterSearch:
     # --- what an answer means ---
 
     def take(self, event: Event) -> Served | Unanswered | None:
-        """Process an answer, a failure or a wake-up; return the result, or None to search on."""
+        """Update the search for the master with an answer, a failed call or a wake-up.
+
+        Return ``Served`` if a master has answered, ``Unanswered`` if the search gives up, and None
+        if the search goes on.
+        """
         served = None
         if not isinstance(event, Woke):
             attempt = self.open.pop(event.call_id, None)
@@ -376,10 +389,10 @@ class MasterSearch:
         return None
 
     def _is_hurried_repetition(self, attempt: Attempt) -> bool:
-        """Return whether this attempt retried a failed node with almost no time left.
+        """Return whether ``attempt`` retried a failed node just before the search's deadline.
 
-        Such an attempt times out whatever the node's state. It is left out of the error message,
-        which then shows the node's earlier, real failure.
+        Even a healthy node could not answer in so short a time. The caller therefore leaves this
+        timeout out of the error message, which shows the node's earlier failure instead.
         """
         has_failed = self.nodes[attempt.call.node].failures > 0
         return has_failed and not self._is_late(attempt, self.deadline)
@@ -446,7 +459,11 @@ class MasterSearch:
         return None
 
     def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
-        """Log a reply as a failed attempt, and plan to ask its sender again after ``probe_s``."""
+        """Record an unusable reply, such as a deposed master's, as a failed attempt of the search.
+
+        ``outcome`` and ``detail`` describe it in the error message. The search goes on with the
+        other nodes, and asks this node again after the retry policy's shortest delay.
+        """
         self._note(attempt, now, outcome, detail, answered=True)
         self.schedule.ask_again(attempt.call.node, now + self.context.policy.probe_s)
         self.schedule.ask_others(now)
@@ -489,9 +506,10 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _pause(self, attempt: Attempt, problem: Problem, now: float) -> None:
-        """Leave a node that has answered "overloaded" alone for the time that it asks for.
+        """Send no request to a node that answered "overloaded" until its requested pause is over.
 
-        If it is the master, the other nodes are not asked meanwhile, since they cannot serve.
+        If that node is the master, the other nodes get no request during the pause either, because
+        only the master can serve the request.
         """
         index = attempt.call.node
         pause_s = max(self.context.policy.probe_s, problem.retry_after_s or 0.0)
@@ -504,14 +522,18 @@ class MasterSearch:
             self.schedule.ask_others(now)
 
     def _ask_alone(self, node: int, at: float) -> None:
-        """Ask no other node until this node, asked at the instant ``at``, is late."""
+        """Give ``node`` a short time to answer before the search for the master asks other nodes.
+
+        That time counts from ``at``, the instant at which ``node`` will get the request.
+        """
         self.schedule.ask_alone(node, until=at + self._late_s)
 
     def _follow_hint(self, problem: Problem, now: float) -> bool:
-        """Plan to ask the master that a "not-master" answer names; return whether it is planned.
+        """Plan to send the request to the node that a "not-master" answer names as the master.
 
-        It is not planned if this search has seen that master fail or answer late, is still waiting
-        for its answer, or has followed a hint to it a moment ago.
+        The result is True if that request is now planned. It is False if the named node is unknown,
+        has failed in this search, has not answered its last request yet, or was tried a moment ago
+        for the same reason.
         """
         term = problem.sender.term
         target = self.context.knowledge.topology.node_of(problem.master)
@@ -545,7 +567,7 @@ class MasterSearch:
     # --- the end ---
 
     def list_open_calls(self) -> tuple[int, ...]:
-        """Return the ids of the calls that must still be cancelled when the search ends."""
+        """Return the ids of the unfinished HTTP calls, to be cancelled when the search ends."""
         return (*self.cancelled, *self.open)
 
     @property
@@ -562,9 +584,10 @@ class MasterSearch:
 
     @property
     def _silent_at(self) -> float:
-        """The instant at which a search that finds no master starts to check for changed settings.
+        """When a search that finds no master starts to check if the settings name other servers.
 
-        That is at once if all nodes have failed, and otherwise after `SILENCE_S` at the latest.
+        If all nodes have failed, the checks start at once. Otherwise they start `SILENCE_S` seconds
+        after the search began, or sooner if its deadline is near.
         """
         # Not a generator: Python ignores a KeyboardInterrupt that comes while it closes one.
         if 0 not in [node.failures for node in self.nodes]:

@@ -1,8 +1,9 @@
 """What a client knows of its triad, and how each answer or failure changes that.
 
 The knowledge is an immutable `Topology`; ``updated(topology, observation)`` returns the next one.
-Terms can be compared only within one cluster. Nodes are identified by their roles, since SERVERNAME
-and the license file often spell a host's name differently.
+Term numbers are compared only between answers with the same cluster id. When one node names another
+as master, the client finds that node by its role, such as primary. Host names would be unreliable,
+because SERVERNAME and the license file often spell them differently.
 """
 
 from __future__ import annotations
@@ -53,17 +54,17 @@ class NodeView(Value):
 class Topology(Value):
     """The nodes of a triad, and which of them the client takes for the master.
 
-    A node is named by its index in SERVERNAME.
+    A node is identified by its index in SERVERNAME.
 
     Attributes:
         cluster: The triad's cluster id; None before the first answer.
         term: The highest term that a node has reported.
         master: The node that is thought to be master in ``term``; None if none is known.
         claimant: The node that has answered as master in ``term``, even if it has failed since.
-        failed_term: The highest term whose master has failed. If a node names the master of such a
-            term, its news is out of date.
+        failed_term: The highest term whose master has failed. The client does not follow a node
+            that still points to the master of that term.
         disputed_term: A term in which two nodes answered as master. Neither of them is believed.
-        generation: How often another cluster has replaced the one at these addresses.
+        generation: How many times the servers' cluster id has changed.
         round_trip_s: How long an answer takes over the network; 0 if that is short or unknown.
         batch: The limit on the checkout ids in one renewal or return.
     """
@@ -104,7 +105,11 @@ class Topology(Value):
         first_id: int,
         may_be_held: bool = False,
     ) -> tuple[Call, ...]:
-        """Return the calls that bring a request to a node: one for each of its addresses."""
+        """Return the HTTP calls that send ``request`` to ``node``, with ids from ``first_id`` on.
+
+        That is one call if the node's port is known, and otherwise one call for each default port.
+        ``may_be_held`` is True if the node may park the request.
+        """
         connect_by = min(now + CONNECT_S + self.round_trip_s, answer_by)
         return tuple(
             Call(
@@ -121,20 +126,26 @@ class Topology(Value):
 
     @property
     def is_in_order(self) -> bool:
-        """Whether each node that has answered is in this triad, and in its place in SERVERNAME."""
+        """Whether SERVERNAME lists one triad's servers in the right order, by the answers so far.
+
+        The right order is primary, secondary, tertiary. For a single server, the result is True.
+        """
         return len(self.nodes) == 1 or all(
             node.role is role and node.other_cluster is None
             for node, role in zip(self.nodes, ROLES, strict=True)
         )
 
     def node_of(self, role: Role | None) -> int | None:
-        """Return the node in this role, if exactly one has it."""
+        """Return the SERVERNAME index of the node with ``role``; None unless just one has it."""
         found = [index for index, node in enumerate(self.nodes) if node.role is role]
         return found[0] if role is not None and len(found) == 1 else None
 
 
 def new_topology(servername: ServerName) -> Topology:
-    """Return the topology before any answer, with the roles assumed from SERVERNAME's order."""
+    """Return what a client assumes about its servers before any of them has answered.
+
+    Three entries of SERVERNAME are taken to be the primary, the secondary and the tertiary.
+    """
     roles = ROLES if servername.is_triad else (None,)
     return Topology(
         nodes=tuple(
@@ -177,7 +188,11 @@ Observation = NodeAnswered | NodeFailed
 
 
 def observe(call: Call, reply: Reply, *, took_s: float | None = None, ids: int = 0) -> NodeAnswered:
-    """Return what a reply to ``call`` tells about the triad."""
+    """Return the facts about the answering node that a reply gives, for updating a `Topology`.
+
+    ``took_s`` is how long the answer to ``call`` took, and ``ids`` is the number of checkout ids in
+    the request.
+    """
     return NodeAnswered(
         node=call.node,
         port=call.endpoint.port,
@@ -189,10 +204,10 @@ def observe(call: Call, reply: Reply, *, took_s: float | None = None, ids: int =
 
 
 def is_current(topology: Topology, reply: Reply) -> bool:
-    """Return whether a reply from a master may be believed.
+    """Return whether a reply comes from the current master, as far as the client knows.
 
-    It must come from the known cluster, and from the highest known term or a later one. It is not
-    believed if two nodes have answered as master in its term.
+    The reply must have the known cluster id, and a term at least as high as any seen before. The
+    result is False if two different nodes have answered as master in that term.
     """
     sender = reply.sender
     return (
@@ -252,10 +267,9 @@ def _with_batch(topology: Topology, batch: BatchSize) -> Topology:
 def _with_cluster(topology: Topology, answer: NodeAnswered) -> Topology:
     """Return the topology updated by the cluster id in an answer.
 
-    The first id that the client sees is adopted. In a triad, another id replaces it only when two
-    nodes report that id, so that one wrong entry of SERVERNAME cannot make the client leave its
-    triad. With a single server, one report is enough. The known master and terms are then
-    forgotten.
+    The client adopts the first cluster id that it sees. It switches to another id once two nodes
+    report that id, or at once if SERVERNAME names a single server. On a switch, it forgets the
+    master and the terms of the old cluster.
     """
     cluster = answer.sender.cluster
     if topology.cluster is None:
@@ -265,6 +279,8 @@ def _with_cluster(topology: Topology, answer: NodeAnswered) -> Topology:
     name = answer.sender.node
     topology = _with_changed(topology, answer.node, name=name, other_cluster=cluster)
     reports = sum(node.other_cluster == cluster for node in topology.nodes)
+    # Two reports are needed, so that one wrong entry of SERVERNAME cannot make the client leave its
+    # triad.
     if reports < min(2, len(topology.nodes)):
         return topology
     return Topology(
@@ -309,9 +325,9 @@ def _with_master(topology: Topology, answer: NodeAnswered) -> Topology:
 
 
 def _is_same_server(topology: Topology, one: int | None, other: int) -> bool:
-    """Return whether two entries of SERVERNAME lead to one server, since they report one role.
+    """Return whether the entries ``one`` and ``other`` of SERVERNAME lead to the same server.
 
-    Both entries must have answered before.
+    They do if both have reported the same role. Call this only after both have answered.
     """
     role = topology.nodes[other].role
     return one is not None and role is not None and topology.nodes[one].role is role
@@ -324,20 +340,17 @@ def _with_changed(topology: Topology, index: int, **changes: object) -> Topology
 
 
 class Knowledge:
-    """Holds a client's current `Topology`, and calls listeners when it changes.
+    """Holds what a client knows of its servers and their master, and tells listeners of changes.
 
-    The client's flows share it. They read ``topology``, and report each answer or failure to
-    `learn`.
+    The client's flows share this object. They read its ``topology``, and report each answer or
+    failure of a node to `learn`.
 
     Args:
         topology: What is known at first.
         lock: Held during an update; any context manager.
         on_master_changed: Called when the master or its term changes.
-        on_cluster_replaced: Called when another cluster answers at the triad's addresses.
-        on_nodes_changed: Called when an answer tells something new about its sender.
-
-    ``heard`` maps each node that was asked to a pair: the cluster id in its last answer, and
-    whether it answered as master. The cluster id is None if the last request failed.
+        on_cluster_replaced: Called when the servers' cluster id has changed.
+        on_nodes_changed: Called when the known name, role, port or cluster of a node changes.
     """
 
     __slots__ = (
@@ -364,16 +377,20 @@ class Knowledge:
         self._on_cluster_replaced = on_cluster_replaced
         self._on_nodes_changed = on_nodes_changed
         self._served: tuple[int, int] | None = None
+        # For each node that was asked: the cluster id in its last answer, and whether it answered
+        # as master. The cluster id is None if the last request to that node failed.
         self.heard: dict[int, tuple[str | None, bool]] = {}
 
     @property
     def is_superseded(self) -> bool:
-        """Whether no node of the known cluster answers, while a master of another cluster does.
+        """Whether the cluster that the client knows is gone, and another has taken its place.
 
-        For example, a triad was replaced by a single server under one of its three names. The
-        topology keeps the old cluster id, since only one node reports the new id. The client uses
-        this property to start afresh with the new server.
+        The result is True if every node in SERVERNAME has been asked, none answered with the known
+        cluster id, and one answered as master of another cluster. For example, a triad was shut
+        down, and a new single server now runs under one of its three names.
         """
+        # The topology changes its cluster id only when two nodes report the new id, so it misses a
+        # single new server. The client uses this property to start afresh with that server.
         heard, topology = list(self.heard.values()), self.topology
         is_gone = all(cluster != topology.cluster for cluster, _ in heard)
         has_master = any(serves for _, serves in heard)
@@ -382,7 +399,10 @@ class Knowledge:
         )
 
     def learn(self, observation: Observation) -> Topology:
-        """Update the topology by a node's answer or failure, call the listeners, and return it."""
+        """Update what the client knows of its servers by one node's answer or failure.
+
+        The listeners are told of any change, and the new topology is returned.
+        """
         with self._lock:
             before = self.topology
             self.heard[observation.node] = (
