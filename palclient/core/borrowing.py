@@ -49,8 +49,9 @@ CHANGED = "it was changed after palclient had written it"
 class Borrowed(Value):
     """The master's reply that it has lent the seats.
 
-    ``answer`` is the raw HTTP response, which the seat's file keeps as proof. ``has_replaced`` says
-    that the master has also ended the checkout that the request named in ``replaces``.
+    ``answer`` is the raw HTTP response, which the loan's file keeps as proof. A request to borrow
+    may name an existing checkout that the loan is to replace. ``has_replaced`` is True if the
+    master has ended that checkout.
     """
 
     sender: NodeInfo
@@ -161,9 +162,9 @@ class Owner(Value):
     def nonce(self, seat_id: str) -> str:
         """Return the nonce for a request to borrow, which ties the loan to this computer and user.
 
-        It consists of hashes of ``seat_id`` with the ids of the computer and the user. The master
-        repeats it in its signed answer, so a loan's file that is copied to another computer or user
-        is recognized and refused.
+        The nonce is made of hashes of the loan's id ``seat_id``, the computer's id and the user's
+        id. The master copies it into its signed answer, which the loan's file keeps. If that file
+        is copied to another computer or user, the nonce no longer matches, and the file is refused.
         """
         return _digest(seat_id, self.machine) + _digest(seat_id, self.user)
 
@@ -232,14 +233,17 @@ class SeatFile(Value):
 
     @property
     def tells_sharing(self) -> bool:
-        """Whether the master's answer says who may share the seats. Servers before 0.4.0 do not."""
+        """Whether the master's answer in this loan's file says who may share the borrowed seats.
+
+        Servers older than 0.4.0 leave that information out.
+        """
         return "shared_by" in json.loads(self.answer)
 
     def sharing_key(self, holder: Holder) -> str:
-        """Return a key that is equal for all holders who may share these seats with ``holder``.
+        """Return a text that is the same for all holders who may share this loan with ``holder``.
 
-        If the license shares seats by user and host, it is a hash of the holder's user and host. It
-        is empty if the seats cannot be shared.
+        For example, if the license shares seats by user and host, the text is a hash of the user
+        and host of ``holder``. The text is empty if the license does not allow sharing.
         """
         names = json.loads(self.answer).get("shared_by")
         if not isinstance(names, list) or any(n not in ("user", "host", "display") for n in names):
@@ -256,9 +260,9 @@ class SeatFile(Value):
         return str(json.loads(self.answer)["cluster"]) if self.answer else ""
 
     def is_from(self, sender: NodeInfo | Grant) -> bool:
-        """Return whether this loan was lent by the cluster that ``sender`` comes from.
+        """Return whether ``sender`` has the cluster id of the servers that lent this borrowed seat.
 
-        The result is also True if no master has confirmed the loan, since its lender is unknown.
+        If no master has confirmed the loan yet, its cluster id is unknown, and the result is True.
         """
         return self.cluster in {"", sender.cluster}
 
@@ -285,7 +289,10 @@ class SeatFile(Value):
         return json.dumps(head | members, indent=1).encode()
 
     def evidence(self) -> Answered:
-        """Return the master's stored answer as an HTTP response, for checking its signature."""
+        """Return the master's answer that this loan's file keeps, in the form of an HTTP response.
+
+        The caller can then check the answer's signature.
+        """
         return Answered(
             call_id=0,
             now=0.0,
@@ -323,7 +330,7 @@ class SeatFile(Value):
         return CHANGED if self.until > end else unsigned
 
     def explain_other_owner(self, owner: Owner) -> str:
-        """Return why the seat does not belong to this owner; empty if it does."""
+        """Return why this loan is not for the computer and user in ``owner``; empty if it is."""
         if not self.answer:
             return ""
         body = json.loads(self.answer)
@@ -380,15 +387,19 @@ class Extension(Value):
 
 
 class LoanNotes(Value):
-    """Further facts about a loan, which are stored in a second file beside its `SeatFile`.
+    """Further facts about a loan, which are stored in a second file beside the loan's own file.
 
-    They cannot go into the seat's own file, since earlier releases refuse unknown members there.
+    The loan's own file cannot take them, because earlier releases refuse a file with unknown
+    fields.
 
-    ``holder`` is who asked for the loan, with the process id. A later process must name the same
-    holder: a master repeats a lost answer only to that holder, and a server of 0.3.0 extends the
-    loan for no other. ``extension`` is an extension whose answer has not come, if there is one.
+    Attributes:
+        holder: The user, host and process that asked for the loan. Later requests about the loan
+            send this same holder, even from another process.
+        extension: A request to extend the loan that has not been answered; None if there is none.
     """
 
+    # A master repeats a lost answer only to the same holder, and a server of 0.3.0 extends a loan
+    # only for the same holder.
     holder: Holder
     extension: Extension | None = None
 
@@ -471,9 +482,9 @@ def read_seat_file(content: bytes) -> SeatFile | str:
 
 
 def _is_complete(seat: SeatFile) -> bool:
-    """Return whether all members of a seat's file have the right types and ranges.
+    """Return whether all fields that were read from a loan's file have valid types and values.
 
-    A valid checksum does not prove that, since anybody can compute it.
+    The file's checksum does not guarantee this: a user can edit the file and compute a new one.
     """
     texts = (seat.id, seat.feature, seat.version, seat.answer, seat.signature)
     if not all(isinstance(each, str) for each in texts) or not seat.id.isascii():

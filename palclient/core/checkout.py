@@ -33,10 +33,11 @@ LEAST_POLL_S = 0.1
 
 
 class CheckoutProgress:
-    """Tells the caller of `checkout` whether it must return the checkout id after a failure.
+    """Records whether a checkout that fails may have left something at a server to clean up.
 
-    ``may_be_taken`` is True while a server may hold seats, or a place in the queue, under that id.
-    It is a separate object so that the caller can read it also after the flow was interrupted.
+    ``may_be_taken`` is True while a server may hold seats, or a place in the queue, for the
+    checkout. The caller passes this object to the `checkout` flow. If the flow fails or is
+    interrupted while ``may_be_taken`` is True, the caller must send a return for the checkout id.
     """
 
     __slots__ = ("may_be_taken",)
@@ -78,12 +79,13 @@ def checkout(
     """Ask the master for seats, wait in its queue if ``limits`` allow, and return the grant.
 
     Args:
-        request: What to take, under which id.
+        request: The feature, the number of seats and the checkout id.
         context: What is known of the triad, and the retry policy.
-        limits: How long it may take.
-        progress: Updated at every step: whether the id must be returned if the flow is closed.
+        limits: How long to wait for a master, and how long in the queue.
+        progress: The flow records here whether a server may hold seats for the checkout. The caller
+            reads it after a failure, to decide whether to send a return.
         now: The current instant.
-        on_waiting: Called with each place in the queue.
+        on_waiting: Called each time that the master reports the checkout's place in the queue.
 
     Raises:
         CheckoutDenied: The master refused. No other node is asked: all share one pool (G6).
@@ -123,10 +125,10 @@ def checkout(
 
 
 def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:
-    """Return whether a master may hold a seat or a place in its queue for a failed checkout.
+    """Return whether the master may still keep seats or a queue place for a failed checkout.
 
-    ``ended`` is how the last request ended. ``has_waited`` says that an earlier request was
-    answered, and the checkout has been waiting for a seat since.
+    ``ended`` is the result of the checkout's last request. ``has_waited`` is True if the master
+    answered an earlier request of this checkout by telling it to wait for a seat.
     """
     if isinstance(ended, Unanswered):
         return has_waited
@@ -177,8 +179,9 @@ def give_back(
 ) -> Flow[ReturnResult]:
     """Ask the master to free the seats of these checkout ids; return the ids that it confirmed.
 
-    A returned id can never take seats again, so this also cancels a checkout that is still on its
-    way. ``idle`` has the ids that are returned because their user was idle. Raises nothing.
+    The master refuses any later checkout under a returned id, so this also cancels a checkout whose
+    request has not arrived yet. ``idle`` has the ids that are returned because their user was idle.
+    The flow raises no error if no master answers.
     """
     deadline = now + timeout_s
     confirmed: set[str] = set()

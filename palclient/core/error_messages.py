@@ -160,10 +160,11 @@ def explain_no_seat(
 
 
 def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
-    """Return CheckoutDenied if a request found no master because of a license or access key.
+    """Return a CheckoutDenied error if a missing license or wrong access key made a request fail.
 
-    That is the case if the servers' signed licenses lack ``feature``, or if every server that
-    answered has refused the access key. For any other failure the result is None.
+    ``ended`` describes a request that no master has served. The error is returned if the servers'
+    signed licenses lack ``feature``, or if every server that answered has refused the client's
+    access key. For any other failure the result is None.
     """
     if feature and ended.lacks_feature:
         servers = "\n".join(_format_servers(ended.probes))
@@ -182,9 +183,10 @@ def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
 
 
 def explain_access(words: str, node: str, feature: str = "") -> CheckoutDenied:
-    """Return the error for a missing or wrong access key. ``words`` are the server's message.
+    """Return the error for a request that the server ``node`` refused for its access key.
 
-    An empty ``feature`` means that the usage report was asked for.
+    ``words`` is the server's message. ``feature`` is the feature of the refused checkout; it is
+    empty if the refused request asked for the usage report.
     """
     return CheckoutDenied(
         f"{feature or 'The usage report'}: (-39) {words} (from {node})",
@@ -228,7 +230,7 @@ def explain_denial(request: CheckoutRequest, reply: Reply) -> PalError:
 
 
 def explain_unexpected(request: Request, reply: Reply) -> ProtocolError:
-    """Return the error for an answer that the protocol does not have for this request."""
+    """Return the ProtocolError for a ``reply`` that is not a valid reply to ``request``."""
     if isinstance(reply, Problem):
         what = f"{_format_code(reply)}{reply.name}: {reply.words}"
     else:
@@ -256,7 +258,8 @@ def explain_unavailable(
 ) -> TriadUnavailable:
     """Return the error for a request that no master served in time, with each server's answer.
 
-    ``master_answered``: earlier in the same checkout, a master gave a place in its queue.
+    ``master_answered`` is True if the request belongs to a checkout that was already waiting in a
+    master's queue. The message then says that this master has stopped answering.
     """
     tried = f"tried {request.name} for {ended.took_s:.1f} s"
     kind: type[TriadUnavailable]
@@ -323,7 +326,7 @@ def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[
 
 
 def _list_advice(probes: tuple[Probe, ...]) -> Iterator[str]:
-    """Yield advice for each kind of failure among these attempts, from `OUTCOME_ADVICE`."""
+    """Yield the advice that the table `OUTCOME_ADVICE` has for these failed requests."""
     for outcome, word, advice in OUTCOME_ADVICE:
         hosts = {
             probe.endpoint.host: None

@@ -30,7 +30,10 @@ NO_FEATURES: Mapping[str, str] = {}
 
 
 class Outcome(Enum):
-    """Why a request got no usable answer. docs/reference/protocol.md has FLEXnet's error codes."""
+    """Why a request to a server got no usable answer, such as a timeout or a refused connection.
+
+    docs/reference/protocol.md gives FLEXnet's error number for each outcome.
+    """
 
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
@@ -66,13 +69,14 @@ class Call(Value):
     """An HTTP request that a flow wants sent to one address, with its time limits.
 
     Attributes:
-        id: Names the call in events. It is unique among the unfinished calls of its flow.
+        id: Identifies the call when its answer or failure is reported to the flow. It is unique
+            among the flow's unfinished calls.
         node: The server's index in SERVERNAME.
         endpoint: The server's address, always with a port.
         connect_by: The call fails with ``TIMED_OUT`` if it is not connected by this instant.
-        answer_by: It fails in the same way if it has no whole answer by this instant.
-        may_be_held: The node may park the request. Such a call gets a new connection, since a dead
-            reused connection could not be told from a parked request.
+        answer_by: The call fails with ``TIMED_OUT`` if it has no whole answer by this instant.
+        may_be_held: True if the node may park the request. The call then gets a new connection. A
+            reused connection may be dead, and the client would mistake its silence for parking.
     """
 
     id: int
@@ -139,9 +143,10 @@ class Failed(Value):
 
 
 class Woke(Value):
-    """The event that no call has ended, but ``wake_at`` has come or the flow was woken early.
+    """The event that resumes a flow when none of its HTTP calls has ended.
 
-    For example, a new lease wakes the flow that renews.
+    Either the instant that the flow asked for in ``Step.wake_at`` has come, or other code woke the
+    flow early. For example, adding a lease wakes the flow that renews leases.
     """
 
     now: float

@@ -51,7 +51,7 @@ def read_printable(body: Mapping[str, Any], name: str, default: str | None = Non
 def read_int(
     body: Mapping[str, Any], name: str, default: int | None = None, *, least: int = -MAX_INTEGER
 ) -> int:
-    """Return the member ``name`` of a JSON body, which must be an integer from ``least`` on."""
+    """Return the member ``name`` of a JSON body, which must be an integer of ``least`` or more."""
     value = body.get(name, default)
     # Not isinstance: to Python a bool is an int.
     if type(value) is not int or not least <= value < MAX_INTEGER:

@@ -76,7 +76,10 @@ class Reply(Protocol):
 
 
 class Granted(Value):
-    """The master's reply that a checkout has its seats. A repeated checkout also renews them."""
+    """The master's reply that a checkout has its seats.
+
+    The master also sends it when the same checkout request is repeated, and then restarts the ttl.
+    """
 
     sender: NodeInfo
     grant: Grant
@@ -84,9 +87,10 @@ class Granted(Value):
 
 
 class Queued(Value):
-    """The master's reply that a checkout waits in the queue, at ``position`` (from 1) of ``of``.
+    """The master's reply that a checkout waits in the queue.
 
-    The client must ask again in ``poll_s`` seconds.
+    ``position`` is its place, counted from 1, and ``of`` is the length of the queue. The client
+    must ask again in ``poll_s`` seconds.
     """
 
     sender: NodeInfo
@@ -138,14 +142,15 @@ class Problem(Value):
 
     @property
     def words(self) -> str:
-        """The most detailed text that the server gave."""
+        """The server's description of this error: ``detail``, else ``title``, else ``name``."""
         return self.detail or self.title or self.name
 
     @property
     def serves(self) -> bool | None:
-        """Whether this error shows that its sender is master; None if any node might send it.
+        """Whether the node that sent this error is master; None if the error does not tell.
 
-        A denial gives True, "not-master" False, and "overloaded" None.
+        For example, a denial gives True, because only a master denies checkouts. "not-master" gives
+        False. "overloaded" gives None, because any node may send it.
         """
         if self.name in NOT_SERVING:
             return False
@@ -166,12 +171,12 @@ class Request(Protocol):
     def ids(self) -> tuple[str, ...]:
         """The checkout ids that a renewal or a return names; empty for any other request.
 
-        A long list may be sent in parts.
+        The client may split a long list of ids over several HTTP requests.
         """
 
     @property
     def features(self) -> Mapping[str, str]:
-        """The feature of each id in ``ids``, as far as it is known."""
+        """Maps the checkout ids of a renewal or return to their features, where these are known."""
 
     def http(self) -> tuple[str, str, Mapping[str, object] | None]:
         """Return the HTTP method, the path with its query, and the JSON body or None."""
@@ -192,8 +197,9 @@ def format_id(digits: str) -> str:
 class CheckoutRequest(Value):
     """The request for ``count`` seats of ``feature``, under the checkout id ``id``.
 
-    Sending it again takes no further seats (G3). With ``queue``, it waits in the queue of a full
-    pool. In a claim, ``reclaim`` is the grant that the lease had before.
+    Sending the same request again takes no further seats (G3). If ``queue`` is True and all seats
+    are taken, the checkout waits in the queue. When a lost lease claims its seats back, ``reclaim``
+    is the grant that it had before.
     """
 
     name: ClassVar[str] = "checkout"
@@ -313,8 +319,8 @@ def read_license_expires(body: Mapping[str, Any]) -> str:
 def _read_waited_s(body: Mapping[str, Any], answer: Answered) -> float:
     """Return how long the master says it parked the request, but no more than the call took.
 
-    This time is added to the lease's validity. If it were too large, the program would use the seat
-    after the master has freed it.
+    The client adds this time to the lease's ttl. The cap keeps a wrong value from making the lease
+    valid after the master has freed the seat.
     """
     return min(read_seconds(body, "waited_s", 0.0), max(0.0, answer.now - answer.sent_at))
 
@@ -359,7 +365,10 @@ class ReturnRequest(Value):
     idle: frozenset[str] = frozenset()
 
     def http(self) -> tuple[str, str, Mapping[str, object] | None]:
-        """Return the HTTP method, path and JSON body. A single id is normally sent as DELETE."""
+        """Return the HTTP method, path and JSON body of this request to return seats.
+
+        A single checkout id is sent as a DELETE without a body, unless its user was idle.
+        """
         if idle := [each for each in self.ids if each in self.idle]:
             return "POST", "/v1/returns", {"ids": self.ids, "idle": idle}
         if len(self.ids) == 1:
@@ -405,7 +414,7 @@ _TO_JSON = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def encode(request: Request, parking: Parking | None = None) -> HttpRequest:
-    """Return the request as HTTP."""
+    """Build the HTTP request for ``request``; ``parking`` adds headers that let a node park it."""
     method, target, body = request.http()
     content = b"" if body is None else _TO_JSON(body).encode()
     headers: tuple[tuple[str, str], ...] = ()

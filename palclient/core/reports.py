@@ -74,7 +74,8 @@ MAX_PARTS = 10
 class StatusReply(Value):
     """What a node reports about itself and its triad.
 
-    A ``state`` that this release does not know counts as not being master.
+    A newer server may send a ``state`` that this client does not know. The client then treats the
+    node as not being master.
     """
 
     sender: NodeInfo
@@ -159,8 +160,9 @@ def _read_entry(value: Any) -> str:
 def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:
     """Ask all nodes for their status; a node that does not answer is shown as ``unreachable``.
 
-    If no master has answered after a quarter of ``timeout_s``, ``context.on_silence`` is called. If
-    it returns True, the settings name other servers now, and TriadUnavailable is raised.
+    If no master has answered after a quarter of ``timeout_s``, the flow calls
+    ``context.on_silence`` to check whether the client's settings now name other servers. If they
+    do, the flow stops waiting and raises TriadUnavailable.
     """
     topology = context.knowledge.topology
     http = encode(StatusRequest())
@@ -205,10 +207,11 @@ def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Fl
 def _note_silence(
     context: RequestContext, found: Iterable[NodeStatus], open_ids: Iterable[int], now: float
 ) -> Flow[float]:
-    """Check for changed settings while no node in ``found`` has reported that it is master.
+    """While a status request has found no master, check whether the settings name other servers.
 
-    If ``context.on_silence`` returns True, cancels the calls ``open_ids`` and raises
-    TriadUnavailable. Otherwise returns the instant of the next check.
+    ``found`` has the statuses received so far. If the settings name other servers, the flow cancels
+    the unanswered calls ``open_ids`` and raises TriadUnavailable. Otherwise it returns when to
+    check again; ``inf`` means that no further check is needed.
     """
     if context.on_silence is None or any(each.is_serving for each in found):
         return inf
@@ -297,8 +300,8 @@ def explain_names(
 ) -> Flow[tuple[IdentityFinding, ...]]:
     """Find mistakes in SERVERNAME that may explain ``error``, add them to its advice, return them.
 
-    To learn the right names, it sends a status request with a short timeout to the node that
-    answered last. That request is left out if any node has answered "overloaded".
+    To learn the servers' real names, the flow sends a status request to the node that answered
+    last. It sends none if a node has reported that it is overloaded.
     """
     topology = context.knowledge.topology
     by = now + LAST_EVENTS_S + ROUND_TRIPS * topology.round_trip_s
@@ -337,12 +340,14 @@ def fetch_cluster(
 ) -> Flow[tuple[str, set[str]]]:
     """Return the master's cluster id, and which of the given features its license has.
 
-    ``features`` maps unused checkout ids to the features to check; an empty name checks none. The
-    flow sends a renewal of these ids, since only a master answers a renewal, and it needs no access
-    key. A status request could give the provisional cluster id that a server has before its first
-    election. Raises TriadUnavailable.
+    The flow finds out by sending the master a renewal for made-up checkout ids, which takes no
+    seat. ``features`` maps each such id to a feature to check, or to "" if only the cluster id is
+    wanted. Only a client with the publisher's keys can detect a missing feature. Raises
+    TriadUnavailable if no master answers.
     """
     named = {key: name for key, name in features.items() if name}
+    # Only a master answers a renewal, and a renewal needs no access key. A status request could
+    # give the provisional cluster id that a server has before its first election.
     request = RenewRequest(ids=tuple(features), features=named)
     ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
     if isinstance(ended, Unanswered):
@@ -357,7 +362,8 @@ def fetch_cluster(
 class UsageReply(Value):
     """One page of the master's report on who holds which seats.
 
-    ``next_after`` is the value of ``after`` that asks for the next page; None on the last page.
+    To get the next page, the client sends ``next_after`` as ``UsageRequest.after``. On the last
+    page, ``next_after`` is None.
     """
 
     sender: NodeInfo
@@ -376,7 +382,8 @@ class UsagePage(Value):
 class UsageRequest(Value):
     """The request for one page of the report on who holds which seats.
 
-    ``after`` is 0 for the first page, and otherwise the ``next_after`` of the page before.
+    ``after`` is 0 for the first page. For a later page, it is the value ``next_after`` from the
+    master's reply with the previous page.
     """
 
     after: int = 0
@@ -453,9 +460,10 @@ def _read_seat_holder(value: Any) -> SeatHolder:
 def fetch_usage(
     context: RequestContext, *, now: float, timeout_s: float
 ) -> Flow[tuple[FeatureUsage, ...]]:
-    """Return the seats and holders of every pool, from all pages of the master's report.
+    """Return the seats and holders of every pool, from all pages of the master's usage report.
 
-    Raises what `fetch_usage_page` raises.
+    Raises TriadUnavailable if no master answers in time, CheckoutDenied if the access key is
+    refused, and ProtocolError if the master's answer does not follow the protocol.
     """
     deadline, once = now + timeout_s, timeout_s <= 0
     parts: list[FeatureUsage] = []
@@ -493,10 +501,14 @@ def merge_pools(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
 def fetch_usage_page(
     context: RequestContext, *, after: int, now: float, deadline: float, once: bool
 ) -> Flow[UsagePage]:
-    """Ask the master for one page of the usage report, until the instant ``deadline``.
+    """Ask the master for one page of the usage report, and give up at the instant ``deadline``.
+
+    ``after`` is 0 for the first page, or else ``next_after`` from the previous page. With
+    ``once=True``, each node is asked one time, whatever the deadline.
 
     Raises:
         TriadUnavailable: No master answered in time.
+        CheckoutDenied: The access key was refused.
         ProtocolError: The master does not speak the protocol.
     """
     request = UsageRequest(after=after)

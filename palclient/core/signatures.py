@@ -1,8 +1,9 @@
 """Accept only answers signed by a server that the application's publisher has licensed.
 
-The publisher's key signs the lines of the license. These lines name the servers' keys. A server's
-key signs each answer together with the random nonce of its request. An answer that fails any of
-these checks is treated as if it had not come. See ``docs/reference/signatures.md``.
+The client checks a chain of signatures. The publisher's key has signed the lines of the license,
+which name the servers' keys. One of those server keys has signed the answer, together with a random
+nonce from the request. If any link fails, the answer is treated as if it had not come. See
+``docs/reference/signatures.md``.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ class SignedLicense(Value):
     """What the publisher has signed in a server's license file.
 
     Attributes:
-        server_keys: The public keys of the servers that may grant these seats.
+        server_keys: The public keys of the servers that may grant seats under this license.
         seats: For each feature, the seat count and last day of each line. None means no limit.
-        tampered: The features that also have a line which the publisher has not signed.
-        terms: For each feature, the last day and the vendor string of each line.
+        tampered: The features that have an unsigned line in the file, besides their signed lines.
+        terms: For each feature, the last day and the ``VENDOR_STRING`` text of each line.
     """
 
     server_keys: frozenset[str]
@@ -39,11 +40,14 @@ class SignedLicense(Value):
     terms: Mapping[str, Sequence[tuple[date | None, str]]]
 
     def terms_of(self, grant: Mapping[str, Any], today: date) -> dict[str, str] | None:
-        """Return the last day and vendor string of the first valid line that matches a grant.
+        """Return the last day and vendor string of the signed license line that matches ``grant``.
 
-        The result is None if no line matches. The server's signature alone cannot prove these two
-        values, since the customer owns the server's key and could make it sign any.
+        ``grant`` is the JSON body of a server's grant. A line matches if it is for the grant's
+        feature, has not expired, and agrees with any last day and vendor string that the grant
+        states. The result is None if no line matches.
         """
+        # The server's signature alone cannot prove these two values: the customer owns the server's
+        # key, and could make it sign any values.
         for expiry, vendor_string in self.terms.get(str(grant.get("feature")), ()):
             terms = {"license_expires": str(expiry or "permanent"), "vendor_string": vendor_string}
             # The server ends a license by the day in UTC, which may be one behind ``today``.
@@ -53,7 +57,7 @@ class SignedLicense(Value):
         return None
 
     def objection(self, feature: str, count: int, today: date) -> str:
-        """Return why the license does not cover these seats; empty if it does."""
+        """Return why this license does not allow ``count`` seats of ``feature``; else empty."""
         lines = self.seats.get(feature, ())
         if not lines:
             return f"its license has no signed line for {feature}"
@@ -73,11 +77,14 @@ class SignedLicense(Value):
     ) -> Answered | str:
         """Return a server's answer without the results for features that its license lacks.
 
-        ``features`` maps each checkout id of the request to its feature. If the license has none of
-        these features, the result is a text that says so, and the answer must be ignored.
+        If the license has none of the request's features, the whole answer must be ignored. The
+        result is then a text that says why.
 
-        For a request that names no feature, the license must have one of the features in ``used``,
-        unless that is empty. ``used`` has the features that this client has been served before.
+        Args:
+            answer: The answer of the server that has this license.
+            features: The feature of each checkout id in the request.
+            used: The features that this client was served earlier. If ``features`` is empty, the
+                license must have one of these instead, unless ``used`` is empty too.
         """
         foreign = {key for key, name in features.items() if name not in self.seats}
         if len(foreign) < len(features):
@@ -90,7 +97,10 @@ class SignedLicense(Value):
 
 
 def _read_features(request: HttpRequest) -> Mapping[str, str]:
-    """Return the feature of each id that a request is about."""
+    """Return the features that an HTTP request is about, keyed by checkout id.
+
+    For a checkout or a request to borrow, the only key is the request's path.
+    """
     if request.method != "PUT":
         return request.features
     # A checkout, or a borrowed seat.
@@ -109,7 +119,7 @@ def _without(answer: Answered, ids: Collection[str]) -> Answered:
 
 
 def _read_members(body: bytes) -> dict[str, Any]:
-    """Return the members of a JSON object; none if the body is something else."""
+    """Parse ``body`` as a JSON object; return an empty dict if it is not one."""
     try:
         value = json.loads(body)
     except (ValueError, RecursionError):
@@ -118,11 +128,13 @@ def _read_members(body: bytes) -> dict[str, Any]:
 
 
 class Verifier:
-    """Checks answers against the publisher's keys, and remembers the licenses of the servers.
+    """Checks that answers come from servers that the publisher has licensed.
+
+    It remembers the licenses that servers have sent, so that they need not be sent again.
 
     Args:
         read_license: Parses a license file, and returns its signed part; None if nothing is signed.
-        verify: Given a public key, a signature and a text, returns whether they fit.
+        verify: Given a public key, a signature and a text, returns whether the signature is valid.
         today: Returns today's date, to check whether a license has expired.
     """
 
@@ -146,10 +158,11 @@ class Verifier:
         return (("Nonce", nonce), *([("Known-License", known)] if known else []))
 
     def checked(self, answer: Answered, nonce: str, request: HttpRequest) -> Answered | Failed:
-        """Check the signature and license behind an answer, and return the answer if they hold.
+        """Return a server's answer if its signature and the server's license are both valid.
 
-        Results for features that the server's license lacks are removed. An answer that cannot be
-        trusted becomes a `Failed` with the outcome ``NOT_SIGNED``.
+        Otherwise return a `Failed` with the outcome ``NOT_SIGNED``. ``nonce`` is the random text
+        that was sent with ``request``. If the answer has results for several checkouts, the results
+        for features that the server's license lacks are removed.
         """
         # Decide by the request, not the body: JSON can spell a member name in many ways.
         is_grant = request.method == "PUT" and answer.status in (200, 201)
@@ -176,9 +189,10 @@ class Verifier:
         return self.completed(covered) if is_grant and not is_borrowed else covered
 
     def completed(self, answer: Answered) -> Answered:
-        """Add the license's last day and vendor string to a verified grant that lacks them.
+        """Return the grant in ``answer`` with its license's last day and vendor string filled in.
 
-        Older servers leave them out. They are taken from the signed license.
+        Older servers leave these two values out of a grant, so they are copied from the server's
+        signed license. The answer's signature must have been checked before.
         """
         grant = _read_members(answer.body)
         found = self._licenses.get(answer.signature.partition(".")[0])
@@ -195,10 +209,10 @@ class Verifier:
         return found if isinstance(found, str) else _check_grant(found, answer, self._today())
 
     def _find_license(self, answer: Answered, subject: str) -> SignedLicense | str:
-        """Return the license of the server that has signed an answer; else the reason as text.
+        """Check an answer's signature, and return the license of the server that has signed it.
 
-        ``subject`` is what the signature must tie the answer to: a hash of the request, or the id
-        of a loan.
+        If a check fails, the result is a text that says why. ``subject`` is a text that the server
+        must have signed together with the answer: a hash of the request, or the id of a loan.
         """
         digest, _, rest = answer.signature.partition(".")
         key, _, signature = rest.partition(".")
@@ -246,7 +260,7 @@ def _reject(answer: Answered, detail: str, *, lacks_feature: bool = False) -> Fa
 
 
 def _check_grant(found: SignedLicense, answer: Answered, today: date) -> str:
-    """Return why a license does not cover the seats that were granted; empty if it does."""
+    """Return why the license ``found`` does not allow the grant in ``answer``; empty if it does."""
     grant = _read_members(answer.body)
     count = grant.get("count")
     if not isinstance(count, int):
