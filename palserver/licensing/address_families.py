@@ -52,8 +52,9 @@ def family_alerts(
 ) -> Iterator[Alert]:
     """Yield warnings of rules that name only IPv4 or only IPv6, if the server listens on both.
 
-    ``one_family`` is the result of `find_one_family`. ``addresses`` are the IP addresses on which
-    the server listens. A socket on ``::`` takes IPv4 clients too.
+    ``one_family`` has the line numbers of such rules in the options file, by address family.
+    ``addresses`` are the IP addresses on which the server listens. The address ``::`` counts for
+    both families.
     """
     if "::" not in addresses and len({":" in each for each in addresses}) < 2:
         return

@@ -52,22 +52,22 @@ from palserver.model.seats import Grant, SeatRecord, Table, grant_of
 
 @fast_dataclass
 class Allocation:
-    """The plan for one checkout's seats of one feature, with what changes for other holders.
+    """The plan of which seats of one feature a checkout gets, and of what changes for others.
 
-    When the feature is a component of a suite, the checkout has two such plans: one for the
-    component's seats, and one for the suite's seats.
+    A checkout of a suite's component has two such plans: one for the component's seats, and one for
+    the suite's seats.
 
     Attributes:
-        indexes: The numbers of the seats that the checkout newly takes. It is empty if the checkout
+        indexes: The numbers of the seats that the checkout takes. The list is empty if the checkout
             only shares seats that its group already holds.
-        group: The name of the group in which it shares seats (DUP_GROUP), or empty.
-        owner: The record of the first seat that this group already holds; None if it holds none.
-        left: The numbers of the seats that the group gives up in exchange for seats in ``indexes``.
-            That happens, for example, when the new checkout needs a higher version.
-        moves: The holders who make way, so that the seats in ``indexes`` become free.
-        regrouped: The records of other checkouts that must be rewritten as sharers in ``group``.
-            That is needed when their group gets other seats or another name, or when the new
-            checkout takes over the seats that they share.
+        group: The name of the checkout's group under DUP_GROUP; empty if it shares no seats.
+        owner: If the checkout joins an existing group, the first seat record of that group's owner.
+            Otherwise None.
+        left: The numbers of the seats that the group gives up. For example, a group gives up its
+            seat for version 1.0 when it takes a seat for 2.0 instead.
+        moves: The moves of other holders that free the seats in ``indexes``.
+        regrouped: The records of other checkouts that must be stored anew as sharers in ``group``,
+            for example because the group's name changes.
     """
 
     request: Checkout
@@ -80,7 +80,10 @@ class Allocation:
 
     @property
     def added(self) -> int:
-        """How many more seats the checkout and its group hold once this plan is carried out."""
+        """The number of seats that the checkout takes, minus the seats that its group gives up.
+
+        Nothing is subtracted unless the checkout joins an existing group.
+        """
         return len(self.indexes) - (len(self.left) if self.owner else 0)
 
 
@@ -105,15 +108,12 @@ class Allocator:
     ) -> list[Allocation] | Outcome:
         """Choose the seats that a new checkout gets now, or return the refusal.
 
-        The list has one `Allocation` for the feature's seats. When the feature is licensed through
-        a suite, it has a second one for the suite's seats.
+        The list has one `Allocation` for the feature's seats. If these seats are licensed through a
+        suite, it has a second `Allocation` for the suite's seats.
 
-        A feature may be licensed both by itself and through suites. ``eligible`` maps each suite's
-        name, or "" for no suite, to the seats that the checkout may take under that license. The
-        choice that takes the fewest free seats wins, and in a tie the earlier entry. For example,
-        the feature by itself takes 1 seat. Through a suite it takes 2, one of the feature and one
-        of the suite, or 1 if the user already shares a seat of the suite. A choice that needs a
-        seat of a rival order other than the winner comes last.
+        ``eligible`` has the seats that the checkout may take, by the name of the suite that
+        licenses them; "" stands for no suite. All seats come from one entry. The entry that uses up
+        the fewest free seats is chosen, but the winner of rival orders is preferred to its rivals.
         """
         ways = [self._plan_way(request, suite, spans) for suite, spans in eligible.items()]
         if len(ways) == 1:
@@ -128,15 +128,18 @@ class Allocator:
             if isinstance(way, list)
         ]
         if possible:
+            # For example, the feature by itself takes 1 seat. Through a suite it takes 2, one of
+            # the feature and one of the suite, or 1 if the user already shares a seat of the suite.
+            # In a tie, the earlier entry of ``eligible`` wins.
             return min(possible, key=lambda each: each[:2])[2]
         # Prefer a refusal that waiting can cure (503, 409) to a final one (403).
         refusals = [way for way in ways if isinstance(way, Outcome)]
         return max(refusals, key=lambda refusal: refusal.status)
 
     def _fills_rival(self, allocation: Allocation) -> bool:
-        """Whether the planned seats include a seat of a rival order other than the winner.
+        """Whether ``allocation`` gives anybody a seat of a rival, a license line that did not win.
 
-        The seat may go to the checkout, or to a holder who makes way for it.
+        Both the checkout's own seats and the new seats of holders who make way are looked at.
         """
         filled = [*allocation.indexes, *(index for seat, index in allocation.moves if seat.grant)]
         return has_rivals(lines_at(self._licensed(allocation.request.feature), sorted(filled)))
@@ -146,15 +149,17 @@ class Allocator:
     ) -> list[Allocation] | Outcome | None:
         """Plan how a checkout takes over the seats of the checkout ``request.replaces`` (B7).
 
-        In this way a lease becomes a loan, or a loan becomes a lease. It works even when all seats
-        are taken, and nobody else can take the seats in between.
+        In this way a lease becomes a loan, a loan becomes a lease, or a loan is extended. No free
+        seat is needed for that. ``eligible`` has the seats that ``request`` may take, by suite.
 
-        The result is the planned seats, as from `plan`, or a refusal. It is None if the request
-        should be treated as an ordinary new checkout, which is so in three cases:
+        The result is an `Allocation` for the feature and one for its suite if it has one, or else a
+        refusal. None tells the caller to treat ``request`` as an ordinary new checkout. There are
+        three such cases:
 
-        - The old seats cannot be taken over.
-        - The new lease needs no seats, since it can share those that its group already holds.
-        - Other programs share the old seats, and free seats would give a longer loan.
+        - The seats of the replaced checkout cannot be taken over.
+        - ``request`` is for a lease that can share the seats of an existing group (DUP_GROUP).
+        - ``request`` is for a loan of seats that other programs share, and free seats could be
+          borrowed for longer.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -190,11 +195,14 @@ class Allocator:
     def _convert(
         self, request: Checkout, spans: list[Span], held: list[SeatRecord]
     ) -> Allocation | Outcome | None:
-        """Plan, for one pool, how a request takes over the ``held`` seats of another checkout.
+        """Plan how ``request`` takes over the seats ``held`` of the lease or loan that it replaces.
 
-        Held seats that do not fit the request, such as seats without BORROW for a loan, are
-        exchanged for free seats. Returns None if the request cannot take over, and a refusal if MAX
-        or BORROW_LOWWATER forbids it.
+        ``spans`` are the seats of the pool that ``request`` may take. A held seat may be exchanged
+        for a free seat, for example if a loan is requested and the seat's license line lacks
+        BORROW.
+
+        The result is a refusal if MAX or BORROW_LOWWATER forbids the request. It is None if the
+        seats cannot be taken over for another reason.
         """
         feature = request.feature
         if not held or feature_of(held[0]) != feature:
@@ -230,11 +238,11 @@ class Allocator:
         return Allocation(request=request, indexes=found[0], moves=found[1], group=group)
 
     def _may_keep_count(self, request: Checkout, replaced: Grant, licensed: list[Span]) -> bool:
-        """Whether the license would have seats for ``request`` if ``replaced`` were returned.
+        """Whether ``request`` can take over the seats of ``replaced`` within the licensed count.
 
-        ``replaced`` is the checkout whose seats the request wants to take over. The answer can be
-        no after a new license. For example, if 5 seats are held and the new license has only 3,
-        returning one seat leaves none free.
+        A new license may have fewer seats than are held. For example, 5 seats are held and the new
+        license has 3. The result is then False, because no seat would be free even if the checkout
+        ``replaced`` returned its seat.
         """
         owner = self.groups.owner(replaced.group)
         grant = grant_of(owner) if owner else replaced
@@ -249,11 +257,14 @@ class Allocator:
     def _convert_shared(
         self, request: Checkout, spans: list[Span], replaced: Grant
     ) -> Allocation | None:
-        """Plan how a request takes over the seats of ``replaced``, which other checkouts share.
+        """Plan how a loan or lease takes over seats that several checkouts share (DUP_GROUP).
 
-        ``replaced`` is the checkout that the request replaces. The other checkouts go on using the
-        seats. They must be leases of the same user and host, because a borrowed seat is on one
-        computer only. Returns None if the request cannot take the seats over.
+        For example, a user's two programs share one seat, and the first program borrows it.
+        ``request`` is then the request for the loan, and ``replaced`` is the first program's lease.
+        The loan becomes the owner of the seat, and the second program goes on sharing it.
+
+        ``spans`` are the seats that ``request`` may take. The result is None if the seats cannot be
+        taken over, for example because another user shares them.
         """
         owner = self.groups.owner(replaced.group)
         others = self.groups.others(replaced)
@@ -261,6 +272,8 @@ class Allocator:
             return None
         if len(others) > REGROUP_LIMIT:
             return None
+        # A borrowed seat is on one computer only, so only leases of the same user and host may go
+        # on sharing it.
         for other in map(grant_of, others):
             if other.borrowed_until or not is_same_user_and_host(request, other):
                 return None
@@ -297,11 +310,11 @@ class Allocator:
     def _list_parts(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[tuple[Checkout, list[Span]]] | Outcome:
-        """Split a checkout into a request for its feature and, if needed, one for its ``suite``.
+        """Split a checkout into a request for its feature and a request for the seats of ``suite``.
 
-        Each request is paired with the seats that it may take; for the feature these are ``spans``.
-        If ``suite`` is empty, there is only the first pair. The result is a refusal if the client
-        may not use the suite.
+        Each request is returned with the seats that it may take. The feature's request gets
+        ``spans``. An empty ``suite`` means that the feature needs no suite, and the list then has
+        only the feature's request. The result is a refusal if the client may not use the suite.
         """
         parts = [(request, spans)]
         if suite:
@@ -316,13 +329,12 @@ class Allocator:
     def _plan_way(
         self, request: Checkout, suite: str, spans: list[Span]
     ) -> list[Allocation] | Outcome:
-        """Choose the seats that a checkout would get if it used the license of this ``suite``.
+        """Choose the seats of a checkout's feature, and the seats that it needs of ``suite``.
 
-        A component of a suite needs seats of its feature and also seats of the suite, so the list
-        has an `Allocation` for each. If ``suite`` is empty, the feature is licensed by itself, and
-        the list has one entry. ``spans`` are the feature's seats that the checkout may take.
-
-        If the feature or the suite has no seats for the checkout, the result is that refusal.
+        The list has an `Allocation` for the feature, with seats from ``spans``, and a second
+        `Allocation` for the suite. An empty ``suite`` means that the feature needs no suite, and
+        the list then has one entry. The result is a refusal if the checkout cannot get all of these
+        seats now.
         """
         parts = self._list_parts(request, suite, spans)
         if isinstance(parts, Outcome):
@@ -372,11 +384,12 @@ class Allocator:
         return allocation
 
     def _has_enough(self, request: Checkout, owner: SeatRecord, spans: list[Span]) -> bool:
-        """Whether a checkout can share the seats of ``owner`` without any further seat.
+        """Whether a checkout can share the seats of a group without any change to these seats.
 
-        The group must already run a high enough version on its seats; what their license lines
-        allow is not enough. For example, if the group runs only 1.0 on a seat for 2.0, the answer
-        for a checkout of 2.0 is False. `_join` then decides whether the group may use that seat for
+        ``owner`` is a seat record of the group's owner, and ``spans`` are the seats that the
+        checkout may use. The group must hold at least as many seats as the checkout asks for. It
+        must also already run a version that needs such seats. For example, if the group runs only
+        1.0, the result for a checkout of 2.0 is False, even if the group's seat is licensed for
         2.0.
         """
         grant = grant_of(owner)
@@ -385,6 +398,8 @@ class Allocator:
             # The seat of a suite is recorded without a version. Only its number tells its line.
             seats = self.table.seats_of(grant.id)
             return sum(any(e.index in s.seats for s in spans) for e in seats) >= request.count
+        # A group that runs 1.0 is counted as a user of 1.0, whichever seat it holds. `_join` must
+        # check that the license has room for one more user of 2.0.
         too_old = [line for line in others if not covers(line, request.version)]
         return request.count <= sum(
             seats
@@ -397,10 +412,12 @@ class Allocator:
     ) -> Allocation | Outcome | None:
         """Plan how a checkout joins a group that has too few seats, or seats of too low a version.
 
-        The group exchanges the seats that do not fit. For example, a user runs 1.0 on a seat for
-        1.0, and opens 2.0. Both programs then share one seat for 2.0, as they would if 2.0 had been
-        opened first. Returns a refusal if no such seat is free, and None if no license line suits
-        all checkouts of the group.
+        ``owner`` is a seat record of the group's owner. The group takes further seats from
+        ``spans``, or exchanges its seats for them. For example, a user runs 1.0 on a seat for 1.0,
+        and then starts 2.0. The group gives up its seat, and both programs share a seat for 2.0.
+
+        The result is a refusal if the group cannot get the seats now. It is None if no license line
+        suits all checkouts of the group.
         """
         grant = grant_of(owner)
         licensed = self._licensed(request.feature)
@@ -437,11 +454,12 @@ class Allocator:
     def _list_seats_for_group(
         self, spans: list[Span], former: list[LicensedLine], members: list[SeatRecord]
     ) -> list[Span]:
-        """Return the ``spans`` to which a group can move from its ``former`` license lines.
+        """Return the ``spans`` to which a group of checkouts may move from the lines ``former``.
 
-        ``members`` are the records of the group's checkouts, whose programs keep running during the
-        move. So a span must have the VENDOR_STRING that these programs got with their grants. A
-        span of a suite must also cover the versions of the components that they use.
+        ``members`` are the records of the group's checkouts. Their programs keep running, and must
+        not notice the move. So a span qualifies only if it has the same VENDOR_STRING as the
+        license lines ``former``. If the group shares seats of a suite, the span must also license
+        the versions of the components that the programs run.
         """
         of_suite = [e for e in map(grant_of, members) if e.id.startswith(SUITE_PREFIX)]
         return [
@@ -452,10 +470,10 @@ class Allocator:
         ]
 
     def _new_group(self, request: Checkout, spans: list[Span], indexes: list[int]) -> str:
-        """Return the name of a new group in which later checkouts can share the seats ``indexes``.
+        """Return a name for a new group in which other checkouts can share the seats ``indexes``.
 
-        The name is empty if the license lines of these seats have no DUP_GROUP or differ in it, or
-        if a group of that name exists.
+        An empty result means that no new group can be formed. That is so unless all license lines
+        of these seats have one and the same DUP_GROUP. It is also so if the name is already in use.
         """
         lines = lines_at(spans, indexes)
         lowest = min(lines, key=lambda line: version_key(line.version))
@@ -470,17 +488,18 @@ class Allocator:
         owner: Grant | None = None,
         offered: Sequence[int] = (),
     ) -> Allocation | Outcome:
-        """Choose the seats of a checkout, or refuse it for MAX, RESERVE or a full pool.
+        """Choose the seats of a checkout in one pool, or return the refusal.
 
-        It takes the seats of its group first, then seats that linger for its holder, and then free
-        seats.
+        Seats that the checkout's group already holds are chosen first, then seats that linger for
+        the checkout's user and host, and then free seats. The checkout is refused if too few seats
+        are left, or if MAX, RESERVE or BORROW_LOWWATER forbids it.
 
         Args:
             request: The checkout.
-            spans: The seats that it may take.
-            owner: When the checkout joins a group that shares seats, the checkout that holds them.
-            offered: The numbers of that group's seats. Each is kept if it is in ``spans``, and is
-                otherwise exchanged for another seat.
+            spans: The seats that the checkout may take.
+            owner: If the checkout joins a group (DUP_GROUP), the grant of that group's owner.
+            offered: The numbers of the group's seats that the checkout is to share. A seat that is
+                not in ``spans`` is exchanged for a seat that is.
         """
         feature = request.feature
         counts = self.counts
@@ -582,9 +601,11 @@ class Allocator:
     def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
         """Yield the queued checkouts that are ahead of ``request`` and need seats of its pool.
 
-        When ``request`` is for the seats of a suite, the checkouts that wait for one of its
-        components count too, and are yielded as requests for the suite. A checkout that MAX or
-        RESERVE forbids at present is skipped, so that it does not block the checkouts behind it.
+        A queued checkout is skipped while MAX or RESERVE forbids it, so that it does not hold up
+        the checkouts behind it.
+
+        If the pool is a suite, checkouts that are queued for a component of the suite need its
+        seats too. Each is yielded as a copy that names the suite as its feature.
         """
         if not self.queue.by_feature:
             return
@@ -605,11 +626,11 @@ class Allocator:
         return place.seq if place else inf
 
     def _is_blocked(self, request: Checkout, suites: list[str]) -> bool:
-        """Whether MAX or RESERVE keeps a queued checkout from getting its seats now.
+        """Whether a MAX or RESERVE rule keeps the queued checkout ``request`` from getting seats.
 
-        That is so if such a rule forbids it the feature itself, or forbids it every one of the
-        ``suites`` through which it could get the feature. An empty name in ``suites`` stands for a
-        license line that needs no suite.
+        The rules are checked for the requested feature, and for the ``suites`` that license this
+        feature. The result is True if the feature is forbidden, or if all of the suites are. The
+        name "" in ``suites`` stands for a license without a suite, and never counts as forbidden.
         """
         if self._is_held_back(request):
             return True
@@ -621,8 +642,9 @@ class Allocator:
     def _refuse_by_counts(self, request: Checkout) -> Outcome | None:
         """Return a refusal if a MAX rule forbids the checkout; otherwise None.
 
-        Just after a failover, the new master may still be counting who holds which seats. It cannot
-        check the rules until then, so it returns a refusal that tells the client to ask again.
+        After a failover or a reread, the master needs a moment to count the held seats for the
+        rules of the options file. Until it has finished, a checkout of a feature with a MAX,
+        RESERVE or LINGER rule gets a refusal that tells the client to ask again.
         """
         counts = self.counts
         if counts is None:
@@ -640,7 +662,7 @@ class Allocator:
         return below_lowwater(request, total, self.table.borrowed(request.feature), self.rules)
 
     def _is_held_back(self, request: Checkout) -> bool:
-        """Whether MAX or RESERVE of the options file does not allow a checkout now."""
+        """Whether the checkout would exceed a MAX rule, or would need seats reserved for others."""
         feature = request.feature
         counts = self.counts
         if counts is None or not counts.rules.is_counting(feature):
@@ -675,9 +697,10 @@ class Allocator:
         return None
 
     def _refuse_for_now(self, name: str, detail: str, **members: object) -> Outcome:
-        """Return a refusal with ``retry_after_s``, which lets the checkout wait in the queue.
+        """Return a temporary refusal, whose field ``retry_after_s`` says when to ask again.
 
-        ``name`` is the type of the refusal, such as ``seats-taken``, and ``detail`` is its message.
-        ``members`` are further fields for the body of the reply.
+        Only a checkout with such a refusal may be put into the queue. ``name`` is the type of the
+        refusal, such as ``seats-taken``, and ``detail`` is its message. ``members`` are further
+        fields for the body of the reply.
         """
         return problem(name, detail, **members, retry_after_s=timing.poll_s(self.config.ttl_s))

@@ -82,13 +82,15 @@ def loan_shared_by(
 ) -> list[str] | None:
     """Return the fields, such as user and host, in which programs must agree to share a loan.
 
-    The fields come from DUP_GROUP of the loan's license ``line``. For a loan of several seats, all
-    lines of the pool count, since the seats may come from any of them. For a component of a suite,
-    the suite's lines count too. If one of these lines has no DUP_GROUP, the result is None, and
-    programs do not share the loan.
+    The fields are those that DUP_GROUP names on the loan's license ``line``. The result is None if
+    the line has no DUP_GROUP, and programs then cannot share the loan.
+
+    A loan of several seats, or of a suite's component, may involve further license lines. The
+    result then has the fields of all these lines, and is None if any of them lacks DUP_GROUP.
     """
     if line is None:
         return None
+    # The seats of a larger loan may come from any line of the pool.
     lines = [line] if request.count == 1 else list(config.lines.get(request.feature, ()))
     lines += config.lines.get(line.suite, ())
     if any(each.shared_by is None for each in lines):
@@ -97,11 +99,13 @@ def loan_shared_by(
 
 
 def may_take_over(request: Checkout, held: Grant) -> bool:
-    """Whether a request may take over the seats of ``held``, the checkout that it replaces (B7).
+    """Whether ``request`` may take over the seats of ``held``, the checkout that it replaces (B7).
 
-    A lease can be replaced only by a loan with the same holder and number of seats. A loan can be
-    replaced by any program of the same user and host: by a loan of as many seats, or by a lease of
-    at most as many.
+    If ``held`` is a lease, the request must be for a loan, with the same holder and the same number
+    of seats.
+
+    If ``held`` is a loan, the request must come from the same user and host. It may be for a loan
+    of the same number of seats, or for a lease of that number or fewer.
     """
     if not held.borrowed_until:
         return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)

@@ -96,13 +96,13 @@ class Checkouts:
         return state.decision(reply, (*records, *left, *dead), (*dequeued, *usage))
 
     def _bar_replaced(self, request: Checkout) -> tuple[DeadId, ...]:
-        """When a lease takes over a borrowed seat, return a record that marks the loan as returned.
+        """Return a record that marks a loan's id as returned, when a lease takes over its seats.
 
-        The loan's checkout id is ``request.replaces``. A delayed copy of the request that borrowed
-        the seat may still reach the server. The record makes the server refuse it, instead of
-        lending a seat again (B9).
+        ``request`` asks for the lease, and ``request.replaces`` is the loan's id. The record makes
+        the server refuse a delayed copy of the request that began the loan. Such a copy would
+        otherwise borrow a seat again (B9).
 
-        The result is empty if ``request`` asks for a loan and not for a lease.
+        The result is empty if ``request`` itself asks for a loan.
         """
         if request.for_s:
             return ()
@@ -160,9 +160,8 @@ class Checkouts:
     def _repeat(self, request: Checkout, held: SeatRecord, waited_s: float, now: float) -> Decision:
         """Answer a repeated checkout with the seats that its id already holds, and renew them (G3).
 
-        A client repeats a checkout if it has missed the answer. It counts the lease's ttl from the
-        repeated request, so the server must do the same, or it would free seats that are in use.
-        The reply is not sent before the first grant is stored.
+        A client sends a checkout again if the first answer was lost. ``held`` is the record of the
+        first grant. The reply is not sent before that record is stored.
         """
         state = self._state
         grant = grant_of(held)
@@ -172,6 +171,8 @@ class Checkouts:
         if ended := state.outlived((request.id,), now):
             released = state.release(ended, now, reason=LICENSE_ENDED)
             return state.decision(refuse_expired(request.feature), *released)
+        # The client counts the ttl from the repeated request. The server must do the same, or it
+        # would free seats that are still in use.
         state.extend(grant, now)
         line = state.planner(now).line_of(held)
         body = grant_body(state, request, held, line, waited_s=waited_s, now=now)

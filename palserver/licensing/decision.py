@@ -25,11 +25,14 @@ BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_afte
 
 
 class WriteLog(Protocol):
-    """Tells the licensing rules how far the master has got with storing its decisions.
+    """Tells the licensing rules which of the master's decisions are not stored yet.
+
+    The master stores the records of each decision in one write to the seat table, and numbers these
+    writes within its term.
 
     Attributes:
-        next_version: The stamp for the records of the next decision. It consists of the term and
-            the decision's serial number in that term, `Version.op`.
+        next_version: The term and the number of the next write. The records of the next decision
+            are stamped with it.
     """
 
     term: int
@@ -59,7 +62,7 @@ class Decision:
 
 
 def deny(request: Checkout, refused: Outcome) -> Decision:
-    """Return the decision that denies a checkout instead of queuing it, and logs the denial."""
+    """Return the decision that answers a checkout with ``refused``, and logs that as a denial."""
     body = {**refused.body, "detail": f"{refused.body['detail']} {describe_seen(request)}"}
     refused = replace(refused, body=body)
     reason = str(body["title"])

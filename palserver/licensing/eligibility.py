@@ -36,7 +36,7 @@ def licensed_spans(
 def eligible_seats(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> dict[str, list[Span]] | Outcome:
-    """Return the seats that this checkout may take as soon as they are free.
+    """Return the seats that this checkout could take if they were free, or else a refusal.
 
     Args:
         request: The checkout.
@@ -45,10 +45,9 @@ def eligible_seats(
         wall_s: The present time, in seconds since 1970.
 
     Returns:
-        A mapping from the name of a suite to the seats that this suite licenses, in the order in
-            which to take them. Seats that need no suite are under "". A checkout takes all its
-            seats from one entry. If the checkout could not be granted even with all seats free, the
-            result is the refusal.
+        The feature's seats, grouped by the name of the suite through which they are licensed. The
+            key "" has the seats that need no suite. Each list begins with the preferred seats. The
+            result is a refusal if the checkout could not be granted even with all seats free.
     """
     feature = request.feature
     lines = config.lines.get(request.feature)

@@ -56,9 +56,9 @@ class EndTimes:
     def take_ended(self, now: float) -> Iterator[str]:
         """Yield and forget the ids of the leases that have expired by ``now``, the earliest first.
 
-        This looks at no more than `STEPS_LIMIT` leases at a time, and the caller may stop iterating
-        early. If expired leases remain, `next_check_at` stays in the past, so that the caller comes
-        back for them.
+        One call looks at no more than `STEPS_LIMIT` leases, and the caller may stop iterating
+        earlier. If expired leases are left over, the attribute `next_check_at` stays in the past.
+        That tells the caller to call this method again.
         """
         for _ in range(STEPS_LIMIT):
             if not self._heap:

@@ -1,13 +1,13 @@
 """Count how many seats of a pool a checkout may take, given the license, RESERVE and the queue.
 
-A free seat number is not enough for a grant. Suppose that a new license renumbers the seats, and
-two users of version 2.0 now hold numbers of a line for 1.0. The two numbers of the line for 2.0
-look free, but granting them would let four users run 2.0. So this module counts holders by what
-they use, and `seat_choice` picks the numbers afterwards.
+Counting the free seat numbers is not enough. Suppose that a license has 2 seats for version 2.0,
+and two users run 2.0. A new license file renumbers the seats, so that these users now hold numbers
+of a line for 1.0. The two numbers for 2.0 look free, but granting them would let four users run
+2.0. So this module counts holders by the version that they run, and `seat_choice` picks the numbers
+afterwards.
 
-All counts follow one rule (`FreeSeats._spare`): the holders who can use only certain license lines
-must not outnumber the seats of those lines. A holder cannot use a line of a lower version than it
-runs, and a loan cannot use a line without BORROW.
+Some holders can use only certain license lines: a user of 2.0 needs a line for 2.0 or higher, and a
+loan needs a line with BORROW. Such holders must never outnumber the seats of those lines.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ _BELOW_ALL: _Version = ()
 
 
 class Offer(NamedTuple):
-    """How many seats a pool has for one checkout.
+    """How many free seats a pool has for one checkout.
 
     Attributes:
         free: How many free seats cover the checkout's version. For a loan, only seats of lines with
             BORROW count.
-        allowed: How many of those the checkout may take, since RESERVE keeps some for others.
-            Counting may stop at the number that was requested.
-        kept: How many seats must stay free for unused reservations. They are taken to be seats of
-            the highest version, since their users may ask for any version.
+        allowed: How many of the ``free`` seats the checkout may take; RESERVE keeps the rest for
+            others. If the checkout may take all that it asked for, this can be just that number.
+        kept: How many seats of the pool's highest version must stay free for unused reservations. A
+            user with a reservation may ask for any version, so lower versions would not do.
     """
 
     free: int
@@ -83,7 +83,7 @@ class FreeSeats:
             self._count({grant.use: 1}, self._lines_of(grant.client), -1)
 
     def promise(self, request: Checkout, seats: int) -> None:
-        """Count a number of ``seats`` as held by ``request``, a checkout ahead in the queue."""
+        """Count ``seats`` more seats as held, to set them aside for the queued ``request``."""
         use = request.version, bool(request.for_s)
         self._count({use: seats}, self._lines_of(request.client), 1)
 
@@ -92,9 +92,10 @@ class FreeSeats:
         self._count(self._groups.uses_of(owner), (), -1)
 
     def fits_version(self, request: Checkout, kept: int) -> bool:
-        """Whether enough seats are free for a checkout's version and, for a loan, with BORROW.
+        """Whether enough free seats cover the version that ``request`` asks for.
 
-        ``kept`` seats of the highest versions are not available, since they are reserved.
+        For a loan, only seats of license lines with BORROW count. ``kept`` is the number of seats
+        of the pool's highest version that are reserved for others, and so are not available.
         """
         of_version = self._free_for(request.version)
         if of_version is not None and of_version - kept < request.count:
@@ -131,28 +132,26 @@ class FreeSeats:
         return Offer(free, min(free, max(own, spare)), highest)
 
     def _free_for(self, version: str) -> int | None:
-        """Count the seats that are left for a version; None if all license lines cover it.
+        """Count the seats left for a checkout of ``version``; None if all license lines cover it.
 
-        A holder who runs an older version is not counted, since it can make way. For example, a
-        pool has 5 seats for 1.0 and 2 for 2.0. One user runs 2.0, and another runs 1.0 on the
-        second seat for 2.0. The result for 2.0 is 1.
-
-        When several licensed versions are below ``version``, each gives a count: the seats for
-        versions above it, minus the holders who run versions above it. The smallest count is
-        returned.
+        A seat counts as left if its holder runs an older version and could be moved to an older
+        line. For example, a pool has 5 seats for 1.0 and 2 seats for 2.0. One seat for 2.0 is held
+        by a user of 2.0, and the other by a user of 1.0. The result for 2.0 is 1.
         """
         # A pool that has only a size is for every version. Its stand-in line has no seats.
         if not any(span.line.seats for span in self._licensed):
             return None
         asked = version_key(version)
+        # Each licensed version below the requested one gives a count: the seats for versions above
+        # it, minus the holders who run versions above it. The smallest count decides.
         return min((self._spare(old, old) for old in self._versions if old < asked), default=None)
 
     def _free_beside_loans(self, request: Checkout) -> int:
-        """Count the seats that are left for a checkout, given that a loan needs a line with BORROW.
+        """Count the seats left for a checkout, given that loans can use only lines with BORROW.
 
-        For example, a pool has 5 seats for 1.0 without BORROW, and 2 seats for 2.0 with it. Two
-        loans of 1.0 take both seats for 2.0, and cannot make way. So the result for a checkout of
-        2.0 is 0, although 5 seats are free.
+        For example, a pool has 5 seats for 1.0 without BORROW, and 2 seats for 2.0 with BORROW. Two
+        loans of 1.0 hold both seats for 2.0, and cannot move to the other line. So the result for a
+        checkout of 2.0 is 0, although 5 seats are free.
         """
         if not self._lends_in_part or not (request.for_s or any(lent for _, lent in self._uses)):
             return self._free
@@ -172,15 +171,15 @@ class FreeSeats:
         return min([self._free, *(seats + excess for seats in found)])
 
     def _spare(self, leases: _Version | None, loans: _Version) -> int:
-        """Count the seats for versions above a limit, minus the held seats that need such versions.
+        """Count the seats licensed above a version, minus the seats held for versions above it.
 
-        For example, with a limit of 1.0, a pool that has 2 seats for 2.0 and 3 users of 2.0 gives
-        -1.
+        For example, a pool has 2 seats for 2.0, and 3 users run 2.0. If both arguments are version
+        1.0, the result is 2 - 3 = -1.
 
         Args:
-            leases: The version limit for license lines without BORROW, and for held leases. If it
-                is None, neither is counted.
-            loans: The version limit for license lines with BORROW, and for held loans.
+            leases: Lines without BORROW, and held leases, count if their version is above this
+                version. With None, they do not count at all.
+            loans: Lines with BORROW, and held loans, count if their version is above this version.
         """
 
         def is_above(version: str, *, is_loan: bool) -> bool:

@@ -46,11 +46,12 @@ class Objection:
 def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Objection | None:
     """Return why a machine with ``own_hostids`` may not serve a license file, or None (T12).
 
-    The reasons are an error on a SERVER line, no SERVER line for this machine, and a line that was
-    changed after it was signed. Errors on other lines are tolerated: such a line licenses nothing.
-    Signatures are verified if they have the form that ``palclient license new`` writes, and
-    ``palclient[signing]`` is installed. If one line has such a signature, each FEATURE and PACKAGE
-    line needs one.
+    There are three reasons:
+
+    - A SERVER line has an error. Errors on other lines are tolerated; those lines license nothing.
+    - No SERVER line names this machine.
+    - A FEATURE or PACKAGE line has a wrong signature, or none. This is checked only if some line
+      has a signature in palclient's own form, and ``palclient[signing]`` is installed.
     """
     if license_file.server_errors:
         return _server_error(license_file)

@@ -1,8 +1,11 @@
 """Find the features that an options file denies to every client, to warn of such a file.
 
-The rules are tried on made-up clients. Two of them have names that occur in no rule. The others
-have the names from the INCLUDE, MAX and RESERVE rules. If a client with yet another name might get
-a seat, for example under ``INCLUDE DRAW HOST lab*``, no warning is given.
+The rules are tried on made-up clients. Two of these clients have user and host names that no rule
+mentions. The other clients have the names that INCLUDE, MAX and RESERVE rules mention. A feature is
+reported only if all of them are denied.
+
+A wildcard, as in ``INCLUDE DRAW HOST lab*``, admits names that cannot all be tried. Such a feature
+is reported only if EXCLUDE rules bar everybody.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Give held leases a longer ttl, so that a large site has time to reconnect after a failover.
 
-``serving.growing_ttl`` decides when. The longer ttl is stored in the seat's record before the
-client is told of it. Otherwise a new master would free the seat after the old ttl, while the client
-still uses it. A ttl is never shortened: a client that missed that answer would likewise go on using
-a seat that has been freed.
+The module ``serving.growing_ttl`` decides when the ttl grows. Two rules keep the server from
+freeing a seat that a client still uses:
+
+- The longer ttl is stored before the client is told of it, so that the next master knows it.
+- A ttl is never shortened again, because the client might miss the answer that says so.
 """
 
 from __future__ import annotations
@@ -24,18 +25,17 @@ The other leases get it at later renewals.
 def lengthened(
     table: Table, ids: Iterable[str], version: Version, *, usual_s: float, grown_s: float
 ) -> dict[str, tuple[SeatRecord, ...]]:
-    """Return new records, by checkout id, for the leases whose ttl can grow to ``grown_s``.
+    """Return new records, by checkout id, that raise the ttl of the leases ``ids`` to ``grown_s``.
 
-    The master raises the ttl when it has so many clients that they need more time to reconnect
-    after a failover. ``ids`` are the leases to look at.
-
-    A lease never gets a longer ttl than its client asked for. If its ttl is below the server's
-    default, ``usual_s``, the client must have asked for that, so the lease keeps it. This also
-    covers leases from release 0.3.0, which did not store what the client asked for.
+    The master does that when it has so many clients that they need more time to reconnect after a
+    failover. A lease never gets a longer ttl than its client asked for. Loans, and leases whose ttl
+    is below the server's default ``usual_s``, are left as they are.
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0
     for grant in map(grant_of, filter(None, map(table.holding, ids))):
+        # A ttl below the default can only be the client's own wish. This test also covers leases
+        # from release 0.3.0, which did not store what the client asked for.
         if grant.borrowed_until or not usual_s <= grant.ttl_s < grown_s:
             continue
         if (ttl_s := min(grown_s, grant.asked_ttl_s)) > grant.ttl_s:

@@ -68,12 +68,11 @@ def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) 
 
 
 def _versions_for_rules(pool: Sequence[LicensedLine]) -> set[str]:
-    """Return the versions that a rule such as ``MAX 2 DRAW:VERSION=2.0 ...`` can name in a pool.
+    """Return the versions of a pool's license lines that a rule with ``VERSION=`` may name.
 
-    A rule that names one of these versions applies to all seats of the pool. Among rival orders,
-    only the winner's version is returned. For example, if the winner has 10 seats of 1.0 and a
-    rival has 2 seats of 2.0, a rule for 2.0 is ignored, so that it cannot lock out the users of
-    1.0.
+    A rule such as ``MAX 2 DRAW:VERSION=2.0 USER ann`` applies to the whole pool if its version is
+    in the result, and is ignored otherwise. The versions of rivals are left out. So a rule for a
+    rival's version cannot restrict the users of the winning order.
     """
     return {line.version for line in pool if not line.rival} or {line.version for line in pool}
 
@@ -152,7 +151,10 @@ class OptionRules:
         return self._barred(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:
-        """Return the feature's last MAX_BORROW_HOURS in seconds; infinite if it has none."""
+        """Return the longest loan that MAX_BORROW_HOURS allows, in seconds; infinite without it.
+
+        If the options file has several such lines for the feature, the last line counts.
+        """
         rules = self._rules_for(feature, "MAX_BORROW_HOURS")
         return (rules[-1].count or 0) * HOUR_S if rules else inf
 
@@ -171,10 +173,10 @@ class OptionRules:
         return self._rules_for(feature, "RESERVE")
 
     def _sum_reserved(self, feature: str) -> int:
-        """Count the seats that the RESERVE lines of a feature keep for users of any version.
+        """Add up the seats of the RESERVE lines for a feature.
 
-        RESERVE lines for one version (``VERSION=``) are not counted. Nor are lines that name a
-        suite which contains the feature.
+        Two kinds of line are left out: lines with ``VERSION=``, and lines that name a suite of
+        which the feature is a component.
         """
         suites = self._suites.get(feature, ())
         rules = [each for each in self.reservations(feature) if each.feature not in suites]
@@ -191,9 +193,10 @@ class OptionRules:
     def kind(self, feature: str, holder: Holder) -> HolderKind:
         """Return the MAX limits and the RESERVE lines of a feature that apply to this holder.
 
-        A MAX for one user or group replaces a MAX for all of them that is further down in the file.
-        With ``MAX 5 DRAW USER ann`` above ``MAX 2 DRAW USER ALL_USERS``, ann may have 5 seats. In
-        the other order both limits apply, and she may have 2.
+        A MAX line that names a user exempts that user from later MAX lines for ALL_USERS. The same
+        holds for a group and ALL_GROUPS. For example, with ``MAX 5 DRAW USER ann`` above ``MAX 2
+        DRAW USER ALL_USERS``, ann may have 5 seats. With the two lines swapped, both limits apply,
+        and she may have 2.
         """
         return self._kind(feature, *map(holder.get, _MEMBERS))
 
@@ -240,11 +243,11 @@ class OptionRules:
         return float(rules[-1].count or 0) if rules else 0.0
 
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:
-        """Return the feature names whose rules with this keyword apply to ``feature``.
+        """Return the names under which a rule with this ``keyword`` can apply to ``feature``.
 
-        These are the feature itself and the packages that contain it. A suite that contains it is
-        included only for RESERVE. The set also has None, which stands for rules that name no
-        feature, such as EXCLUDEALL.
+        A rule applies if it names the feature itself, or a package that contains the feature. If
+        that package is a suite, only its RESERVE rules apply. The set also contains None, for rules
+        such as EXCLUDEALL that name no feature.
         """
         suites = self._suites.get(feature, ()) if keyword == "RESERVE" else ()
         return {feature, None, *self._packages.get(feature, ()), *suites}
@@ -273,7 +276,7 @@ class OptionRules:
 
 
 def _describe(holder: Holder) -> dict[str, str]:
-    """Return a holder's user, host, display and address, in the form that rules are matched to."""
+    """Return a holder's user, host, display and address as strings, to compare with rules."""
     user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
     address = plain_address(address) or DEFAULT_ADDRESS
     # The client chooses its host name, so one that looks like an address proves nothing.

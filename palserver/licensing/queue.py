@@ -113,11 +113,11 @@ def is_place(seat: SeatRecord) -> bool:
 def place_record(
     entry: QueueEntry, version: Version, *, seq: int, ttl_s: float, joined_at: float
 ) -> SeatRecord:
-    """Return the record that stores a checkout's place in a queue.
+    """Return the record of the seat table that stores a checkout's place in a queue.
 
-    The place expires when the client has not asked again for ``ttl_s`` seconds. ``seq`` is a serial
-    number, by which a new master restores the order of the queue. ``joined_at`` is when the
-    checkout began to wait.
+    The place expires when the client has not repeated its request for ``ttl_s`` seconds. ``seq`` is
+    a serial number, by which a new master restores the order of the queue. ``joined_at`` is when
+    the checkout began to wait, in seconds since 1970.
     """
     request = entry.request
     address = {"address": request.address} if request.address else {}

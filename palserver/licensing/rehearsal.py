@@ -31,7 +31,7 @@ class Denial(NamedTuple):
 
 
 class _NoLog:
-    """A stand-in `WriteLog` for trying out new license files, where no decision is stored."""
+    """A `WriteLog` that stores nothing, for the preview of a new license or options file."""
 
     term = 1
     next_version = Version(1, 1)

@@ -50,8 +50,9 @@ def tombstones(
 ) -> Iterator[SeatRecord]:
     """Yield records that mark these checkout ids as removed, so that they are refused for a week.
 
-    The records have the form of borrowed seats, which end at a time of the wall clock. A record
-    with a ttl would begin its week again at each restart of the server.
+    Each record is written like a loan of one week, because a loan ends on a fixed date. If it were
+    written like a lease with a ttl of one week, the week would begin anew at each restart of the
+    server.
     """
     for checkout_id, index in zip(ids, table.free(REMOVED_POOL), strict=False):
         grant = Grant(
@@ -71,11 +72,13 @@ def tombstones(
 def outlived(
     table: Table, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
 ) -> Iterator[str]:
-    """Yield the ``ids`` of leases whose license line ended more than ``grace_s`` seconds ago.
+    """Yield the ``ids`` of the leases that must end because their license line has ended.
 
-    Such a lease is not yielded if the remaining license lines cover its version and all seats in
-    use. For example, a line of 5 seats has ended, a line of 3 remains, and 4 seats are in use. One
-    lease of the ended line is yielded, and the other three leases stay. Loans are never yielded.
+    A lease must end ``grace_s`` seconds after its line. It may stay, though, if the feature's other
+    lines cover its version and have enough seats for all holders. Loans are never yielded.
+
+    For example, 4 leases hold seats of a line that has ended, and another line has 3 seats. One
+    lease is yielded, and the other three stay.
     """
     since_s = wall_s - grace_s
     freed: dict[str, int] = {}

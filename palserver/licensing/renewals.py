@@ -1,8 +1,8 @@
 """Decide on a request that renews leases.
 
-The caller must check that this server is still master. For a checkout, etcd does that by refusing
-the write of a deposed master. But a renewal usually writes nothing: it only changes the end of the
-lease in the master's memory.
+A renewal usually stores nothing: it only changes the end of the lease in the master's memory. So
+etcd cannot refuse a renewal by a deposed master, as it refuses the write of a checkout. The caller
+must therefore check that this server is still master.
 """
 
 from __future__ import annotations

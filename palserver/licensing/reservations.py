@@ -12,12 +12,14 @@ ReserveLines = tuple[int, ...]
 class Reservations:
     """Counts how many seats of each RESERVE line of one pool are still unused.
 
-    ``sizes`` has the reserved seats by line number in the options file. A held seat uses
-    up the first reservation that applies to its holder and has room. Holders to whom fewer lines
-    apply are placed first, so the result does not depend on who came first.
+    ``sizes`` maps the number of each RESERVE line in the options file to the seats that it
+    reserves. A held seat uses up one reserved seat, of the first line that matches its holder and
+    is not used up. Holders who match fewer lines are counted first, so the order of their checkouts
+    does not matter.
 
-    For example, line 1 reserves 2 seats for a group, and line 2 reserves 1 for a host. Ann is in
-    the group and on that host. Bob is only in the group, and pushes her to line 2:
+    For example, line 1 reserves 2 seats for a group, and line 2 reserves 1 seat for a host. Ann
+    matches both lines, and her seat counts for line 1. Then Bob, who matches only line 1, takes 2
+    seats. Ann's seat now counts for line 2:
 
     >>> reservations = Reservations({1: 2, 2: 1})
     >>> reservations.add((1, 2), seats=1)
@@ -60,7 +62,8 @@ class Reservations:
     def surely_has(self, lines: ReserveLines, count: int) -> bool:
         """Whether one of these RESERVE lines certainly has ``count`` unused seats.
 
-        This quick test assumes the worst: that every holder who matches a line uses that line.
+        This is a quick test, and False means only "not certain". A holder who matches several lines
+        is counted against each of them, although it uses only one.
         """
         return any(self._sizes[line] - self._at_most[line] >= count for line in lines)
 
@@ -103,27 +106,29 @@ class Reservations:
         return own, before - own
 
     def _left(self, line: int, more: int = 0) -> int:
-        """Return how many seats a RESERVE line has left, counting only holders with no other line.
+        """Return the seats of a RESERVE line, minus the seats of holders who match only this line.
 
-        Holders whom several RESERVE lines match are not counted here. ``more`` further seats are
-        subtracted. The result is at least 0.
+        ``more`` is a further number of seats to subtract. The result is never below 0.
         """
         return max(0, self._sizes[line] - self._of_one[line] - more)
 
     def _sum(self, left: Mapping[int, int]) -> int:
         """Count the unused seats of all RESERVE lines together.
 
-        ``left`` is a result of `_deal`. It gives the unused seats, by line number, of the lines
-        whose holders also match another line. All other lines are counted from this object's own
-        totals.
+        ``left`` maps the numbers of some lines to their unused seats, and these values are used as
+        given. Each other line counts with its reserved seats, minus the seats of the holders who
+        match only that line.
         """
         return self._unused + sum(seats - self._left(line) for line, seats in left.items())
 
     def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:
-        """Assign each holder who matches several RESERVE lines to the first lines that have room.
+        """Work out which RESERVE lines are used up by the holders who match several lines.
 
-        ``pending`` has further seats to assign, by the RESERVE lines that match their holders. The
-        result maps the number of each line involved to the seats that it has left.
+        Each seat of such a holder counts against the first matching line that has an unused seat.
+        ``pending`` has further seats to count as held, keyed by the lines that match their holder.
+
+        The result maps line numbers to unused seats. It has only the lines that match such a holder
+        or occur in ``pending``.
         """
         claims = self._of_several.copy()
         claims.update(pending)

@@ -49,10 +49,11 @@ def decide_return(state: TermState, request: Return, now: float) -> Decision:
 
 
 def _returnable(state: TermState, ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Return as many of the checkout ``ids``, from the first on, as can be returned now.
+    """Return the first checkout ``ids`` of a return, as many as the master can handle now.
 
-    Each freed seat is a record to store. Once `BACKLOG_LIMIT` records wait to be stored, the result
-    ends before the next checkout of several seats. The client must send the remaining ids again.
+    Usually that is all of them. But each freed seat is one more record to store, and the master may
+    be behind with storing. Once `BACKLOG_LIMIT` records are waiting, the result stops before the
+    next checkout that has more than one seat. The client must send the remaining ids again.
     """
     backlog = 0
     for index, checkout_id in enumerate(ids):

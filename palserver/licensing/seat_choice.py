@@ -50,19 +50,19 @@ seat's record without a grant, and the seat's own number.
 def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list[Span]:
     """Sort the license lines of a pool into the order in which a checkout takes their seats.
 
-    The aim is to leave free the seats that the most other checkouts could use. The first difference
-    between two lines decides:
+    The aim is to leave free the seats that the most other checkouts could use. Two lines are
+    compared by these steps, until one step tells them apart:
 
-    1. Overdraft is last. A rival is put last with it if the overdraft has a DUP_GROUP that the
-       rival lacks, since a user's programs can share an overdraft seat but not the rival's seat.
-    2. The lower ``sort=`` is first.
-    3. The winner of rival orders is before its rivals. A loan first compares these orders by how
-       much of the requested time each can lend.
-    4. Among the lines that step 1 has put last, a rival's regular seats are before its overdraft.
-    5. The lower version is first.
-    6. A lease takes the line with the shorter BORROW, to leave the others for loans. A loan takes
-       the line that can lend its seat for more of the requested time.
-    7. The line that ends earlier is first.
+    1. Regular seats come before overdraft seats. As an exception, a rival ranks with the overdraft
+       here if the overdraft has a DUP_GROUP that the rival lacks.
+    2. The line with the lower ``sort=`` comes first.
+    3. The winner of rival orders comes before its rivals. But for a loan from a pool with rivals,
+       the line that can lend for more of the requested time comes first.
+    4. A rival that step 1 has ranked with the overdraft comes before the overdraft.
+    5. The lower version comes first.
+    6. For a lease, the line with the shorter BORROW comes first, which leaves the other line for
+       loans. For a loan, the line that can lend for more of the requested time comes first.
+    7. The line that ends earlier comes first.
 
     For example, a lease of version 1.0 uses these six lines in the reverse of their order here:
 
@@ -94,6 +94,8 @@ def in_order_of_use(spans: list[Span], request: Checkout, wall_s: float) -> list
         lending = shortfall_s(line, request, wall_s) if request.for_s else line.borrow_s
         among_rivals = lending if is_loan_among_rivals else 0, bool(line.rival)
         version = version_key(line.version)
+        # A user's programs can share an overdraft seat, but not the seat of a rival that lacks the
+        # overdraft's DUP_GROUP.
         is_last = line.is_overdraft or bool(line.rival and shared_overdraft - {line.shared_by})
         return is_last, line.sort, among_rivals, line.is_overdraft, version, lending, line.until_s
 
@@ -112,11 +114,11 @@ def shortfall_s(line: LicensedLine, request: Checkout, wall_s: float) -> float:
 def serves(
     line: LicensedLine, grant: Grant, table: Table, lines: Mapping[str, Sequence[LicensedLine]]
 ) -> bool:
-    """Whether a license ``line`` covers the version that the checkout ``grant`` uses.
+    """Whether a license ``line`` covers the version that the checkout ``grant`` runs.
 
-    If ``grant`` holds the seat of a suite, it has no version of its own. The version of the
-    checkout's component is then compared with what ``line`` licenses for that component. ``lines``
-    has the license lines of all pools.
+    A grant for the seat of a suite has no version, because the program runs a component of the
+    suite. In that case ``line`` is a line of the suite, and must license that component in the
+    version that the program runs. ``lines`` has the license lines of all pools, by feature.
     """
     if not grant.id.startswith(SUITE_PREFIX):
         return covers(line, grant.version)
@@ -173,11 +175,11 @@ class SeatChoice:
     joined: str = ""
 
     def free(self, kept: int = 0) -> Iterator[int]:
-        """Yield the numbers of the free seats that fit the checkout, in the order of use.
+        """Yield the numbers of the free seats that fit the checkout, the preferred seats first.
 
-        ``kept`` seats of the highest versions are meant for reservations, so they come last. If a
-        line of version 2.0 with ``sort=1`` has the free seats 0 and 1, and a line of 1.0 has seat
-        2, the order is 0, 1, 2. With ``kept=1`` it is 0, 2, 1.
+        ``kept`` is how many free seats of the highest version are needed for reservations. These
+        seats are yielded last. For example, seats 0 and 1 are for version 2.0, seat 2 is for 1.0,
+        and the preferred order is 0, 1, 2. With ``kept=1`` the order is 0, 2, 1.
         """
         table = self.table
         feature = self.feature
@@ -194,14 +196,17 @@ class SeatChoice:
         return chain(*first, *last)
 
     def own_in(self, spans: Iterable[Span]) -> list[int]:
-        """Return the seats of ``spans`` that are held, but count as free for this checkout."""
+        """Return the seats of ``spans`` that the checkout may take although they are held.
+
+        Examples are seats that linger for its user, and seats of the lease that it replaces.
+        """
         return [index for span in spans for index in sorted(self.own) if index in span.seats]
 
     def complete(self, free: Iterable[int], count: int) -> tuple[list[int], list[Move]] | None:
-        """Return the numbers of ``count`` seats, and the moves of other holders that free them.
+        """Pick ``count`` seats; return their numbers, and the moves of holders that are needed.
 
-        The seats in ``free`` are taken first. Only if they are too few do holders make way. Returns
-        None if there are too few seats even then.
+        Seats are picked from ``free`` first. If these are too few, other holders are moved to other
+        license lines to free more seats. The result is None if there are too few seats even then.
         """
         spare = self._count_spare()
         indexes = list(islice(self._within(spare, free) if spare else free, count))
@@ -228,10 +233,11 @@ class SeatChoice:
         return spare
 
     def _within(self, spare: dict[str, int], free: Iterable[int]) -> Iterator[int]:
-        """Yield the seat numbers in ``free``, skipping those that rival orders cannot give.
+        """Yield the seat numbers in ``free``, as far as the joint limit of rival orders allows.
 
-        ``spare`` says for each set of rival orders how many more seats may be held. It is lowered
-        by one for each seat of that set that is yielded.
+        Rival orders together allow only as many seats as the largest of them has. ``spare`` says
+        for each set of rival orders how many more seats it allows. Each yielded seat lowers the
+        number of its set by one, and at 0 the further seats of that set are skipped.
         """
         for index in free:
             rivalry = next(span.line.rivalry for span in self.fitting if index in span.seats)
@@ -242,13 +248,14 @@ class SeatChoice:
                 yield index
 
     def _make_way(self, plan: _Plan) -> Iterator[tuple[int, list[Move]]]:
-        """Yield seats that the checkout can get if other holders move, each with those moves.
+        """Yield the seats that the checkout can get if other holders move, each with those moves.
 
-        First come held seats whose holders can move to another license line.
+        Held seats come first: their holder moves to another license line, and the checkout takes
+        the seat.
 
-        Then come free seats of rival orders of which as many seats are held as the orders allow.
-        Such a seat can be taken only after one of their holders has moved to a line outside these
-        orders.
+        Free seats of rival orders come next. Such a seat cannot be taken while the orders are at
+        their joint limit of seats. So one holder of these orders moves to an unrelated line, such
+        as an add-on.
         """
         for chained in self._vacate(self.fitting, set(self.fitting), plan):
             yield chained[0][0].index, chained
@@ -265,15 +272,15 @@ class SeatChoice:
         return (index for index in free if index not in plan.filled)
 
     def _admit(self, span: Span, seen: set[Span], plan: _Plan) -> list[Move] | None:
-        """Return the moves of holders that are needed before a free seat of ``span`` is taken.
+        """Return the moves of holders that are needed before a free seat of ``span`` can be taken.
 
-        The list is empty unless ``span`` belongs to rival orders of which as many seats are held as
-        they allow. Then one of their holders must move to a line that is outside these orders and
-        not in ``seen``. The result is None if no holder can.
+        Usually none are needed, and the list is empty. But ``span`` may belong to rival orders that
+        are at their joint limit of seats. A holder of these orders must then move to an unrelated
+        line, which must not be in ``seen``. The result is None if no holder can move.
 
-        For example, an order has seats 0 and 1 for version 1.0, and its rival has seat 3 for 2.0.
-        Together they allow 2 seats at a time, and 0 and 1 are held. An INCREMENT line adds seat 2
-        for 1.0. A checkout of 2.0 gets seat 3 only after the holder of seat 0 has moved to seat 2.
+        For example, rival orders have 2 seats for 1.0 and 1 seat for 2.0, so they allow 2 seats at
+        a time. Both seats for 1.0 are held. A checkout gets the free seat for 2.0 only after one of
+        the two holders has moved to the seat of an add-on.
         """
         rivalry = span.line.rivalry
         if not rivalry:
@@ -346,12 +353,18 @@ class SeatChoice:
     def _may_move(
         self, seat: SeatRecord, line: LicensedLine, to: LicensedLine, left: Collection[int]
     ) -> bool:
-        """Whether the holder of ``seat`` may be moved from its license ``line`` to ``to``.
+        """Whether the holder of ``seat`` may be moved from its license ``line`` to the line ``to``.
 
-        The license line ``to`` must cover the versions of the holder and of all checkouts that
-        share its seat. It must belong to the same suite, and have BORROW if the seat is borrowed.
-        It must not end earlier than the seat does now, unless a lease moves to or from a rival
-        order. The seats of a suite and of its components move only to or from rival orders.
+        The main conditions are:
+
+        - ``to`` covers the versions of the holder and of all checkouts that share the seat.
+        - ``to`` has BORROW if the seat is borrowed.
+        - ``to`` belongs to the same suite as the seat, or both belong to none.
+        - The move does not bring the end of the holder's license or loan forward. A lease is exempt
+          from this if either line is one of several rival orders.
+
+        A seat of a suite, or of a suite's component, may move only if either line is one of several
+        rival orders. ``left`` has the numbers of the seats whose holders are already being moved.
         """
         grant = grant_of(seat)
         is_unfit = not self._serves(to, grant) or (grant.borrowed_until and not to.borrow_s)
@@ -385,12 +398,12 @@ class SeatChoice:
         return serves(line, grant, self.table, self.lines)
 
     def _may_move_group(self, owner: Grant, to: LicensedLine, left: Collection[int]) -> bool:
-        """Whether the checkouts that share the seats of ``owner`` can move to the line ``to``.
+        """Whether the group of ``owner`` can take the name that it would have on the line ``to``.
 
-        A group is identified by a name that is made from its license line and its holder, so the
-        move renames it. The move is refused if another group has the new name. It is also refused
-        if the new checkout, or the holder of a seat in ``left``, could get that name. ``left`` has
-        the seats whose holders already make way.
+        A group's name is computed from its license line and its holder, so a move to another line
+        can rename the group. Two groups must never have the same name. So the result is False if an
+        existing group has the new name. It is also False if the checkout that is being decided, or
+        another moving holder, would get that name. ``left`` has the seats of the moving holders.
         """
         held = self.groups.owner(owner.group)
         if not held or held.grant != owner:

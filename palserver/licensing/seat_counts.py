@@ -61,8 +61,8 @@ class SeatCounts:
     def limited(self, feature: str, limit: Limit, *, besides: Holder) -> int:
         """Count the held seats to which a MAX limit applies.
 
-        Seats that linger for the holder ``besides`` are left out, since its checkout would take
-        these seats back instead of adding to them.
+        ``besides`` is the holder who asks for seats now. Seats that linger for this holder are not
+        counted, because the holder's new checkout would reuse them.
         """
         seats = [self._table.seat(feature, index) for index in self.lingering(feature, besides)]
         kinds = [

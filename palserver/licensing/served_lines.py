@@ -32,9 +32,11 @@ def licensed_lines(
 ) -> dict[str, tuple[LicensedLine, ...]]:
     """Return the license lines of each feature, in the order in which their seats are numbered.
 
-    The regular seats come first, then the overdraft, and then the rivals of the winning order. So
-    adding or removing a rival does not renumber the seats of the winner. With ``strict``, a line is
-    left out if it has a restriction that the server does not enforce, such as PLATFORMS.
+    The regular seats come first, then the overdraft seats, and then the seats of any rivals. With
+    this order, adding or removing a rival does not renumber the other seats.
+
+    With ``strict``, a line is left out if it has a restriction that the server does not enforce,
+    such as PLATFORMS.
     """
     rivalries = find_rivalries(license_file)
     ignored = {line for line, _ in not_served(license_file, strict=strict)}
@@ -80,10 +82,11 @@ def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
 
 
 def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
-    """Return where license line ``number`` is, for a denial, such as ``a.lic, line 3``.
+    """Return the file and line of license line ``number`` as text, such as ``a.lic, line 3``.
 
-    With ``strict``, clients are not shown the server's folders: one of several files is named
-    without its folder, and a single file is called "license file".
+    Clients see this text in denials. With ``strict``, the text does not reveal the server's
+    folders. It then has only the file's name, or the words "license file" if the server has just
+    one file.
     """
     path, line = license_file.locate(number)
     if strict:

@@ -5,16 +5,16 @@ largest checkout, the *owner*, holds the seats. Each other checkout is a *sharer
 record in the seat table that counts as no seat. For example, checkouts of 3, 1 and 1 seats by one
 user take 3 seats: one owner and two sharers.
 
-All these records carry the name of their group, so the next master finds the groups in the seat
-table. When the owner leaves, its seats pass to the largest sharer in the same write. So they are
-never free while a sharer uses them.
+The records of the owner and the sharers carry the name of their group, so the next master finds the
+groups in the seat table. When the owner ends, its seats pass directly to the largest sharer. So the
+seats are never free while a sharer uses them.
 
 A sharer may run a higher version than the owner. The seat table counts a shared seat for its
 owner's version, and `Groups.uses` counts it for the highest version that runs on it.
 
-A loan owns a group only if it has taken over a seat that its user's other programs were sharing. No
-further checkout may join that group during the loan. Servers of older releases do not know this
-rule, and find a group by its usual name. So the group gets another name (`loan_group_name`).
+When a user borrows a shared seat, the loan becomes the owner, and the user's other programs go on
+sharing the seat. No further checkout may join that group during the loan. Servers of older releases
+do not know this rule, so the group gets a name that they do not look for (`loan_group_name`).
 """
 
 from __future__ import annotations
@@ -55,15 +55,15 @@ Each of them needs a new record, and all records of a decision must fit into one
 def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
     """Return the name of the group in which this holder shares seats of a license line.
 
-    The name is a digest of the feature, the line's version and suite, and the holder's user, host
-    or display. It is empty if the line has no DUP_GROUP.
+    The name is a hash of the feature, the line's version and suite, and the holder's fields that
+    DUP_GROUP compares, such as the user. It is empty if the line has no DUP_GROUP.
 
-    If a group has seats of several lines, pass the line with the lowest version. Servers of older
-    releases let any checkout up to the version in the name join the group. A group with a seat for
-    1.0 that was named after 2.0 would let users run 2.0 on that seat.
+    For a group with seats of several lines, pass the line with the lowest version.
     """
     if line.shared_by is None:
         return ""
+    # Servers of older releases let any checkout up to this version join the group. If a group with
+    # a seat for 1.0 were named after a line for 2.0, users could run 2.0 on that seat.
     key = ascii((feature, line.version, line.suite, _members(line.shared_by, holder)))
     return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
 
@@ -71,11 +71,13 @@ def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -
 def name_after_move(
     feature: str, grant: Grant, to: LicensedLine, pool: Iterable[LicensedLine]
 ) -> str:
-    """Return the name that the group of a lease has after it moves to the license line ``to``.
+    """Return the name of a lease's group after the lease ``grant`` has moved to the line ``to``.
 
-    A group's name is made from a license line of the ``pool``. The group keeps its name if that
-    line has the same DUP_GROUP as ``to``, and no higher version. Otherwise the new name is made
-    from ``to``. The result is empty if the lease has no group, or if ``to`` has no DUP_GROUP.
+    Each group's name was computed from one of the feature's license lines, which are in ``pool``.
+    The name stays if that line has the same DUP_GROUP as ``to``, and a version no higher than
+    ``to`` has. Otherwise a new name is computed from ``to``.
+
+    The result is empty if the lease is in no group, or if ``to`` has no DUP_GROUP.
     """
     lower = (e for e in pool if e.shared_by == to.shared_by and covers(to, e.version))
     if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
@@ -84,9 +86,10 @@ def name_after_move(
 
 
 def loan_group_name(loan_id: str) -> str:
-    """Return the group name for checkouts that go on sharing a seat after it is borrowed.
+    """Return a name for the group of checkouts that go on sharing a seat after it is borrowed.
 
-    The name is made from the loan's id, so no new checkout finds this group and joins it.
+    New checkouts must not join this group. They look for a name that is computed from their user,
+    host or display, so this name is computed from the loan's id instead.
     """
     return sha256(loan_id.encode()).hexdigest()[:GROUP_DIGITS]
 
@@ -94,8 +97,8 @@ def loan_group_name(loan_id: str) -> str:
 def _members(shared_by: Sequence[str], holder: Mapping[str, object]) -> list[tuple[str, object]]:
     """Return the holder's values for the fields in ``shared_by``, such as ``[("user", "ann")]``.
 
-    Checkouts share seats if these values are equal. A display such as ``:0`` gets the name of its
-    host, or else all computers would count as one display.
+    Checkouts share seats if these values are equal. Many computers have a display named ``:0``. So
+    if the display is compared and the host is not, ``:0`` on the host pc1 becomes ``pc1:0``.
     """
     if "display" in shared_by and "host" not in shared_by:
         display = full_display(str(holder.get("display", "")), str(holder.get("host", "")))
@@ -187,14 +190,11 @@ class Groups:
         pool: Iterable[LicensedLine],
         holder: Mapping[str, object],
     ) -> list[SeatRecord]:
-        """Return the owners of the groups that a holder may join under the DUP_GROUP of ``line``.
+        """Return the owners of the groups that ``holder`` may join under the DUP_GROUP of ``line``.
 
-        ``pool`` has all license lines of the feature. Normally they have the same DUP_GROUP, and
-        the groups are found by their owner's user, host or display.
-
-        When one line shares by user and another by host, that search could put a checkout into a
-        group of the wrong kind. The groups are then looked up by their names, which `group_name`
-        computes from each line with the same DUP_GROUP as ``line``.
+        For example, with ``DUP_GROUP=U`` these are the groups of the same user. ``pool`` has all
+        license lines of the feature. Groups whose seats are borrowed, or belong to another suite
+        than ``line``, are left out.
         """
         lines = [each for each in pool if each.suite == line.suite]
         alike = [each for each in lines if each.shared_by == line.shared_by]
@@ -202,6 +202,8 @@ class Groups:
         if line.shared_by is not None and len(alike) == len(lines):
             names = self._index(feature, line.shared_by).of(holder)
         else:
+            # One line may share by user and another by host. A search by the owner's fields could
+            # then find a group of the wrong kind, so look the groups up by their names.
             names = dict.fromkeys(group_name(feature, each, holder) for each in alike)
         return [
             owner
@@ -211,9 +213,10 @@ class Groups:
         ]
 
     def _index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolder:
-        """Return an index of a pool's groups by the fields ``shared_by`` of their owners.
+        """Return an index that finds a feature's groups by their owner's user, host or display.
 
-        The fields are some of user, host and display. The index is built on first use, and kept.
+        ``shared_by`` says which of these three fields are compared. The index is built on first
+        use, and then cached.
         """
         index = self._by_holder.get(feature)
         if index is None or index.shared_by != shared_by:
@@ -233,10 +236,11 @@ class Groups:
         return uses
 
     def uses_of(self, owner: Grant) -> Counter[Use]:
-        """Count the seats of one checkout by the highest version that it or a sharer runs on each.
+        """Count a group's seats by the highest version that runs on each; ``owner`` holds them.
 
-        If the owner has two seats for version 1.0, and a sharer needs one seat for 2.0, the result
-        is one seat of each version. The result is indexed by ``(version, is borrowed)``.
+        The keys of the result are pairs ``(version, is borrowed)``. For example, the owner runs 1.0
+        on two seats, and a sharer runs 2.0 on one of them. The result then has one seat for 1.0 and
+        one seat for 2.0.
         """
         members = [(owner.count, owner.version), *self._sharers.get(owner.group, ())]
         uses = Counter[Use]()
@@ -258,11 +262,14 @@ class Groups:
     def pass_seats_on(
         self, owner: SeatRecord, leaving: Collection[str], version: Version
     ) -> tuple[SeatRecord, ...]:
-        """Return the records that pass the seats of a leaving owner to the group's largest sharer.
+        """Return the records that pass the seats of an ending checkout to its largest sharer.
 
-        ``leaving`` has the ids of all checkouts that end in this write; these get no seats. The
-        last record of the result clears the new owner's former record as a sharer. The result is
-        empty if no sharer stays, or if ``owner`` does not own its group.
+        ``owner`` is a seat record of the ending checkout. ``leaving`` has the ids of all checkouts
+        that end together with it, and none of these can get the seats.
+
+        The result has one record for each seat that passes. A last record deletes the entry that
+        listed the new owner as a sharer. The result is empty if no sharer stays, or if the ending
+        checkout owns no group.
         """
         grant = grant_of(owner)
         sharers = self._sharers.get(grant.group)
@@ -298,11 +305,14 @@ class Groups:
         self._correct(changed, 1)
 
     def _correct(self, groups: Iterable[str], sign: int) -> None:
-        """Add (``sign`` 1) or take back (-1) these groups' corrections to the count by version.
+        """Adjust the count of held seats by version for groups whose sharers run a higher version.
 
-        The seat table counts a shared seat for its owner's version, but it must count for the
-        highest version that runs on it. If a sharer runs 2.0 on the seat of an owner of 1.0, the
-        correction is +1 for 2.0 and -1 for 1.0. `uses` applies the corrections.
+        The seat table counts a shared seat for its owner's version. The seat must count for the
+        highest version that runs on it, so this object keeps corrections to the table's count. For
+        example, a sharer runs 2.0 on the seat of an owner who runs 1.0. The correction is then +1
+        for 2.0 and -1 for 1.0.
+
+        ``sign`` is 1 to add the corrections for ``groups``, and -1 to remove them.
         """
         for group in groups:
             if group in self._sharers and (owner := self._owners.get(group)):

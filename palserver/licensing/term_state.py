@@ -125,29 +125,29 @@ class TermState:
         usage: Sequence[UsageEvent],
         needs_op: int = 0,
     ) -> Decision:
-        """Return a decision whose reply is sent only after its ``records`` are stored.
+        """Return a `Decision` whose reply the master sends only after ``records`` are stored.
 
-        Without records, the reply waits for the earlier write with the number ``needs_op``.
+        If there are no records, the reply may still depend on the records of an earlier decision.
+        ``needs_op`` is then the serial number of the write that stores them, or 0 for none.
         """
         needs_op = self.write_log.next_version.op if records else needs_op
         return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
 
     def op_of(self, record: Record) -> int:
-        """Return the number of the write that must be stored before a reply relies on this record.
+        """Return the serial number of the write that stores ``record`` in the seat table.
 
-        The master numbers its writes to the seat table within a term. The result is 0, for nothing
-        to wait for, if the record is from an earlier term.
+        A reply that depends on the record must wait until that write is done. A record from an
+        earlier term is already stored, so the result is then 0, which means "do not wait".
         """
         return record.version.op if record.version.term == self.write_log.term else 0
 
     # --- keeping seats ----------------------------------------------------------------------------
 
     def schedule_some(self) -> None:
-        """Set the expiry times of up to `STEPS_LIMIT` more leases from before this master's term.
+        """Set the expiry times of the next `STEPS_LIMIT` leases that this master has taken over.
 
-        Each lease gets a full ttl from the start of this term. Renewals are not stored, so the
-        former master may have renewed it just before it failed. Places in a queue are treated in
-        the same way.
+        Renewals are not stored, so a new master cannot know when a lease was last renewed. Each
+        lease therefore gets a full ttl from the start of this term. So does each place in a queue.
         """
         some = self._unscheduled[-STEPS_LIMIT:]
         del self._unscheduled[-STEPS_LIMIT:]
@@ -162,12 +162,13 @@ class TermState:
     def extend(self, grant: Grant, now: float) -> None:
         """Keep the seats of a checkout, or its place in a queue, for another ttl from ``now``.
 
-        A borrowed seat is kept until one ttl after the end of the loan, since the borrower's clock
-        may be behind (B5). That end is taken to be at most the loan's length from ``now``. For
-        example, a loan of 3 days was granted while the server's clock was a year ahead. After the
-        clock is corrected, its seat is kept for 3 days, and not for a year.
+        A borrowed seat is instead kept until one ttl after the end of the loan, since the
+        borrower's clock may be behind (B5).
         """
         lent_s = grant.borrowed_until - grant.granted_at
+        # A loan ends at most its own length from now. Suppose that a loan of 3 days was granted
+        # while the server's clock was a year ahead. After the clock is corrected, the seat is kept
+        # for 3 days, and not for a year.
         since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
         self.ends.extend(grant.id, since + timing.held_s(grant.ttl_s))
 
@@ -187,11 +188,13 @@ class TermState:
     def release(
         self, ids: Collection[str], now: float, *, reason: str = "", is_replaced: bool = False
     ) -> tuple[list[Record], list[UsageEvent]]:
-        """End these checkouts, and return the records to write and the events to log.
+        """End the checkouts ``ids``, and return the records to store and the events to log.
 
-        ``reason`` is for the log, such as ``EXPIRED``. If it is empty, the clients have returned
-        the checkouts, and their seats may linger. ``is_replaced`` says that a new loan or lease
-        takes the seats over, so that they do not pass to a sharer.
+        ``reason`` says in the log why they end, such as ``EXPIRED``. Empty means that their clients
+        have returned them, and only then does a LINGER rule apply to the seats.
+
+        Shared seats normally pass to a remaining sharer. Set ``is_replaced`` to prevent that when a
+        new loan or lease takes over the seats.
         """
         if not ids:
             return [], []
@@ -218,10 +221,11 @@ class TermState:
         return freed, (request_event("DEQUEUED", request, reason=reason),)
 
     def outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
-        """Return the ``ids`` of the leases that must end because their license has ended.
+        """Return the ``ids`` of the leases that must end because their license line has ended.
 
-        A lease must end once the server's grace time after the end of its license line has passed.
-        It may stay if the remaining license lines cover its version and all seats in use.
+        The server lets a lease go on for a grace time after the end of its line. After that, the
+        lease may stay only if the feature's other lines cover its version and have enough seats for
+        all holders.
         """
         if not self.has_cutoff:
             return ()

@@ -57,10 +57,11 @@ class UsageEvent:
 
     @property
     def lines(self) -> list[str]:
-        """All lines of this event for the debug log: `text`, and then lines with further facts.
+        """The lines of the debug log for this event: a main line, and lines with further facts.
 
-        FLEXnet's layout has no place for the end of a loan or the client's address. So these get
-        lines of their own, which programs that parse FLEXnet's logs skip.
+        The main line has FLEXnet's layout, which has no place for the end of a loan or for the
+        client's address. These facts get lines of their own. Tools that parse FLEXnet's logs skip
+        those lines.
         """
         lines = [self.text]
         grant = self.checkout

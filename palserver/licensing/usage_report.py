@@ -112,12 +112,16 @@ class UsageReport:
     def _entries(
         self, after: int, now: float
     ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
-        """Yield the holders and queued checkouts for ``/v1/usage``, from the position ``after``.
+        """Yield the contents of the usage report, item by item, from the position ``after``.
 
-        Each item is a position, a feature, the name of a list in that feature's report, and the
-        entry for that list. The name is "holders", "lingering" or "queue", or "" for the item that
-        starts a pool. A checkout is listed only under its first seat, so its other seats have the
-        entry None.
+        Each item has four values:
+
+        1. Its position, a number that a client can pass to start the next page there.
+        2. The feature.
+        3. The list to which the entry belongs: "holders", "lingering" or "queue". The first item of
+           each feature has "" here, and only announces the feature.
+        4. The entry that describes a checkout. It is None for the second and further seats of a
+           checkout, which are not listed.
         """
         first = 0
         for feature in self._features():
@@ -138,10 +142,11 @@ class UsageReport:
             first += POSITIONS
 
     def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
-        """Return the list of ``/v1/usage`` in which a held seat belongs, and the seat's entry.
+        """Return the name of the usage report's list for a held seat, and the entry for that list.
 
-        The list is "holders" or "lingering". A borrowed seat goes into "lingering", as in FLEXnet.
-        A checkout is listed only once, so the entry is None unless this is its first seat.
+        The name is "lingering" for a seat that lingers or is borrowed, as in FLEXnet, and otherwise
+        "holders". A checkout is listed only once, so the entry is None unless ``seat`` is the
+        checkout's first seat.
         """
         grant = seat.grant
         # A checkout is listed once, under its first seat.

@@ -1,9 +1,9 @@
 """Turn a grant or the end of a checkout into records of the seat table, and events for the log.
 
 One checkout can change several records: the seats of its feature, the seats of its suite, and the
-records of the checkouts that share them. All records of one decision have the same `Version`, and a
-store writes them completely or not at all. So no crash leaves a component without its suite, or a
-group without its seats.
+records of the checkouts that share these seats. The server stores all of these records in one
+write, which succeeds or fails as a whole. So a crash cannot leave a checkout with, for example, the
+seat of a component but no seat of its suite.
 """
 
 from __future__ import annotations
@@ -40,9 +40,11 @@ _until_s = attrgetter("until_s")
 
 @fast_dataclass
 class WritePlanner:
-    """Makes the records that one decision writes to the seat table. Changes nothing itself.
+    """Makes the new records of the seat table for one grant, or for the end of some checkouts.
 
-    Each record gets ``version``, which is the term and the number of this write.
+    It does not change the table; the master stores the records afterwards, in one write. Each
+    record is stamped with ``version``, which consists of the master's term and the serial number of
+    that write.
     """
 
     config: NodeConfig
@@ -60,19 +62,20 @@ class WritePlanner:
         notes_end: bool,
         lent_until: float = 0.0,
     ) -> tuple[list[SeatRecord], list[UsageEvent], LicensedLine | None]:
-        """Return what the grant of a new checkout writes and logs.
+        """Return the records to store and the events to log when a new checkout is granted.
 
         Args:
             allocations: The planned seats of the feature, and of its suite if it has one.
             ttl_s: How long the lease lasts after each renewal.
-            notes_end: Whether to store in the grant when its license line ends. The server then
-                still knows when to end the lease after a later license has dropped that line.
-            lent_until: When this checkout extends a loan, the end of that loan; otherwise 0. The
-                new loan never ends earlier.
+            notes_end: If True, the records include the end date of the seats' license line. The
+                server can then end the lease on time even if a later license file lacks that line.
+            lent_until: If the checkout extends a loan, the time at which that loan would have
+                ended; otherwise 0. The new loan lasts at least until then.
 
         Returns:
-            The records, with the checkout's own record first; the events for the log; and the
-            license line whose end date and VENDOR_STRING go into the reply.
+            Three values. The first is the list of records, which begins with a record of the new
+                checkout. The second is the list of events. The third is the license line whose end
+                date and VENDOR_STRING the client is told.
         """
         first = allocations[0]
         line = self._line(first.request.feature, first.request.version, self._seats(first))
@@ -114,10 +117,10 @@ class WritePlanner:
         return records, usage, line
 
     def _regrouped_record(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
-        """Return the record that makes the checkout of ``seat`` a sharer in ``group``.
+        """Return a new record that makes an existing checkout a sharer in the group ``group``.
 
-        A record stores when its checkout's license ends. If the time ``ends`` is earlier, the new
-        record stores ``ends`` instead.
+        ``seat`` is the checkout's present record, which includes the time at which the checkout's
+        license ends. The new record gets that time or ``ends``, whichever is earlier.
         """
         grant = _regroup(grant_of(seat), group, min(grant_of(seat).license_ends, ends))
         if is_sharer(seat):
@@ -125,14 +128,13 @@ class WritePlanner:
         return self.groups.sharer_record(grant, seat.feature, self.version, seat.seq)
 
     def _moved(self, allocation: Allocation, *, notes_end: bool) -> list[SeatRecord]:
-        """Return the new records of the holders who make way for a checkout.
+        """Return the records that move other holders to new seats, to make way for a checkout.
 
-        If a move changes the name of a group, all records of that group are rewritten. The group of
-        a borrowed seat keeps its name, so that no new checkout can join it.
+        A move to another license line can change the name of a holder's group (DUP_GROUP). The
+        result then also has new records for the other checkouts of that group.
 
-        With ``notes_end``, records store when their license ends. A lease that moves to or from a
-        rival order then gets the end date of its new license line, if that is earlier. So do the
-        sharers of its seat. Otherwise they could be renewed after that line has ended.
+        With ``notes_end``, a moved lease and its sharers get the end date of their new license line
+        in their records, if it is earlier than the date that they had.
         """
         feature = allocation.request.feature
         moves = allocation.moves
@@ -153,11 +155,14 @@ class WritePlanner:
                 continue
             leases = [grant_of(sharer) for sharer in self.groups.sharers(grant.group)]
             if grant.borrowed_until:
+                # The group of a borrowed seat keeps its name, so that no new checkout can join it.
                 group = grant.group
             else:
                 leases.insert(0, grant)
             for each in leases:
                 known = grants.get(each.id, each)
+                # A lease that moves to or from a rival order may get a line that ends earlier. With
+                # its old end date, it could be renewed after that line has ended.
                 ends = min(known.license_ends, line.until_s) if notes_end else NEVER
                 grants[each.id] = _regroup(each, group, ends)
         vacated = {(feature, seat.index) for seat, _ in moves}
@@ -174,13 +179,13 @@ class WritePlanner:
         ]
 
     def _taken(self, allocation: Allocation, grant: Grant, moved_ends: float) -> list[SeatRecord]:
-        """Return the records that give a new checkout its seats, or make it a sharer in its group.
+        """Return the records that give the new checkout ``grant`` its seats, or make it a sharer.
 
-        If the checkout has more seats than the group's owner, it becomes the owner.
+        A checkout that joins a group becomes a sharer, unless it asks for more seats than the
+        group's owner. In that case the new checkout becomes the owner, and the old owner a sharer.
 
-        When the group moves to another license line, ``moved_ends`` is the time at which that line
-        ends. The present owner's record stores when its license ends, and that time is lowered to
-        ``moved_ends`` if it is later.
+        ``moved_ends`` matters only if the group moves to seats of another license line. It is the
+        time at which that line ends, and replaces any later end date in the old owner's records.
         """
         feature = allocation.request.feature
         owner = allocation.owner
@@ -209,7 +214,11 @@ class WritePlanner:
         return [replace(seat, version=self.version, grant=None) for seat in seats if seat]
 
     def _seats(self, allocation: Allocation) -> list[int]:
-        """Return the numbers of a checkout's new seats, and of those that its group keeps."""
+        """Return the numbers of all seats that a checkout and its group hold after ``allocation``.
+
+        These are the seats that the group already holds and does not give up, followed by the newly
+        taken seats.
+        """
         kept = [index for index in self._indexes(allocation.owner) if index not in allocation.left]
         return kept + allocation.indexes
 
@@ -223,14 +232,17 @@ class WritePlanner:
     def released(
         self, ids: Iterable[str], reason: str, *, is_replaced: bool = False
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
-        """Return the records that end these checkouts, and the events for the log.
+        """Return the records that end the checkouts ``ids``, and the events for the log.
 
-        ``reason`` is for the log. If it is empty, the clients have returned the checkouts, and
-        their seats may linger.
+        If the owner of a group ends, its seats pass to a sharer that is not in ``ids``. So pass all
+        checkouts that end together in a single call, or the seats could pass to one of them.
 
-        The seats of a group's owner pass to a sharer that is not in ``ids``. So ``ids`` must have
-        all checkouts that end in this write. With ``is_replaced`` no seats pass to a sharer, since
-        a new loan or lease takes them over.
+        Args:
+            ids: The ids of the checkouts.
+            reason: Why they end, for the log, such as ``EXPIRED``. Empty means that their clients
+                have returned them. Only in that case does a LINGER rule apply to the seats.
+            is_replaced: True if a new loan or lease takes over the seats. No seats then pass to a
+                sharer.
         """
         leaving = {
             each: seat
@@ -267,10 +279,9 @@ class WritePlanner:
     def _line(self, feature: str, version: str, indexes: list[int]) -> LicensedLine | None:
         """Return the license line whose end date and VENDOR_STRING apply to the seats ``indexes``.
 
-        Only lines that are valid now and cover ``version`` are considered. If the seats belong to
-        several such lines, the line that ends first is returned. If they belong to none, the pool's
-        line that ends last is returned, even an invalid line if no other is left. The result is
-        None if the pool has no lines.
+        The seats may belong to several lines. Of the lines that are valid now and cover
+        ``version``, the line that ends first is returned. If no such line has any of the seats,
+        another line of the feature stands in. The result is None if the feature has no lines.
         """
         lines = self.config.lines.get(feature, ())
         if len(lines) < 2:
@@ -282,6 +293,8 @@ class WritePlanner:
         ]
         if own := lines_at(valid, sorted(indexes)):
             return min(own, key=_until_s)
+        # A new license may have renumbered the seats. Take the valid line that ends last, or the
+        # invalid line that ends last if no line is valid for this version.
         return max([span.line for span in valid] or lines, key=_until_s)
 
     def _indexes(self, first: SeatRecord | None) -> list[int]:
@@ -294,8 +307,9 @@ def _regroup(grant: Grant, group: str, license_ends: float) -> Grant:
 
 
 def _is_internal(grant: Grant) -> bool:
-    """Whether a grant stands for a place in a queue, a lingering seat or a removed checkout id.
+    """Whether ``grant`` is an entry of the server's own bookkeeping, and not a lease or loan.
 
-    The end of such a grant is not logged as a return.
+    The seat table also uses `Grant` objects for places in a queue, lingering seats and removed
+    checkout ids. When such an entry ends, no return is logged.
     """
     return grant.id.startswith((QUEUED_PREFIX, LINGER_PREFIX, REMOVED_PREFIX))
