@@ -44,10 +44,12 @@ def is_this_computer(hostids: str) -> bool:
 def _list_ids(is_usable: Callable[[str], bool]) -> Iterator[str]:
     """Yield all IDs by which a license may name this computer, the ID for new licenses first.
 
-    The order is: the IDs made from the firmware's UUID and the machine id, the addresses of the
-    network adapters, and the ID made from the host name. All count, since a license may have been
-    issued when the better sources were not available. ``is_usable`` says whether a firmware UUID or
-    a machine id is unique enough to make an ID.
+    The order is: the IDs made from the firmware's UUID and from the system's machine id, the
+    addresses of the network adapters, and the ID made from the host name. An existing license may
+    name any of them, because the earlier ones may have been unreadable when it was issued.
+
+    ``is_usable`` gets the UUID or the machine id. It returns False to skip a value that many
+    computers share.
     """
     yield from _list_system_ids(is_usable)
     yield from (own.hostid for own in machine_ids())

@@ -135,7 +135,7 @@ def _check_spelling(line: FeatureLine | PackageLine) -> Iterator[tuple[str, str]
 def is_suite(package: PackageLine) -> bool:
     """Return whether a package is a suite: using a component also takes a seat of the package.
 
-    ``OPTIONS=SUITE_RESERVED`` counts too, although its reservation of seats is not enforced.
+    That is so with ``OPTIONS=SUITE``. Our servers treat ``OPTIONS=SUITE_RESERVED`` in the same way.
     """
     return "SUITE" in (package.attribute("OPTIONS") or "").upper()
 
@@ -143,8 +143,9 @@ def is_suite(package: PackageLine) -> bool:
 def unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]:
     """Yield line number and reason for each package whose components get no seats.
 
-    An example is a PACKAGE line whose FEATURE line has another version. A package without any
-    FEATURE or INCREMENT line is not yielded, since the customer has not bought it.
+    For example, a PACKAGE line is for version 1.0, but the FEATURE line of the same name is for
+    2.0. A package is not reported if the file has no FEATURE or INCREMENT line of its name: the
+    customer has simply not bought it.
     """
     enabled: set[int] = set()
     for line, package, fits in enabled_packages(license_file):
@@ -201,8 +202,8 @@ def check_options_enforced(
 def _find_useless_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
     """Yield line number, message and advice for rules of an options file that have no effect.
 
-    Examples are ``EXCLUDE SKETCH USER ALL_USERS``, which means one user of that name, and a second
-    LINGER line for the same feature.
+    One example is a second LINGER line for the same feature. Another is ``EXCLUDE SKETCH USER
+    ALL_USERS``, which excludes only a user who is literally named ALL_USERS.
     """
     has_groups = any(group.kind == "GROUP" for group in options.groups)
     seen: dict[object, int] = {}

@@ -31,7 +31,7 @@ from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_
 from palclient.text.excerpt import clip
 
 POOL_LIMIT = 10_000_000
-"""Seats of one feature. A server's table has a bit for each."""
+"""The most seats that one feature may have. A server stores one bit for each seat."""
 
 RESTORE = "Restore the file as the publisher sent it; only hosts, ports and paths may be changed."
 
@@ -216,11 +216,11 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
 
 
 def _blame_mail(file: LicenseFile, findings: list[Finding]) -> list[Finding]:
-    """Return the findings, changed to name the cause if ``file`` is the raw source of a mail.
+    """If ``file`` is the undecoded source of a mail, return findings that say so.
 
-    Such a file has ``=3D`` in place of ``=``. Its errors are replaced by one error that says so. If
-    it has no errors, it gets a warning, since its values may have been misread. The findings of
-    other files are kept.
+    Such a file has ``=3D`` in place of ``=``. Its errors in ``findings`` are replaced by one error
+    that names this cause. If the file has no errors, a warning is added instead, since its values
+    may have been misread. All other findings are returned unchanged.
     """
     line = find_quoted_printable(file.text)
     if not line:

@@ -43,21 +43,23 @@ _OTHER_VERSION = (
 def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
     """Return the license with only the lines that are served ``today``, and warnings of the rest.
 
-    If several files have a FEATURE line of one name, the first of these criteria in which the lines
-    differ picks the winner:
+    If several files have a FEATURE line for the same feature, one line is the winner. The first of
+    these criteria in which the lines differ decides:
 
-    1. A server can serve the line.
-    2. The line is valid ``today``.
-    3. It is in the main file. With ``has_main``, the first of the joined files is the main file.
+    1. The line has no restriction that keeps a server from serving it.
+    2. It is valid ``today``.
+    3. It is valid and in the main file. Only with ``has_main`` is there a main file, namely the
+       first of the joined files.
     4. It ends later.
     5. It has the higher version.
     6. It comes first.
 
-    Valid lines of other files may be served beside the winner as its rivals, unless the winner is
-    in the main file. For example, one file has 5 seats until 2030 and its renewal 5 seats until
-    2031. The renewal wins, and the pool has 5 seats.
+    A valid losing line stays in the result, as a rival, if it allows something that the winner does
+    not. Its seats are not added to the winner's. For example, the winner has 5 seats of version
+    1.0, and a rival has 2 seats of 2.0. Then 5 users can work at a time, and 2 of them may run 2.0.
+    A winner from the main file has no rivals.
 
-    A line with SUPERSEDE replaces others only from its START on, so a renewal can be installed
+    A line with SUPERSEDE replaces older lines only from its START on, so a renewal can be installed
     early.
     """
     waiting = set(_find_waiting(joined, today))
@@ -96,15 +98,18 @@ def choose_lines(joined: LicenseFile, today: date, *, has_main: bool = False) ->
 
 
 def choose_as_0_3(joined: LicenseFile, today: date, *, has_main: bool = False) -> LicenseFile:
-    """Return the lines that release 0.3.0 would serve from the same files.
+    """Return the license with the lines that release 0.3.0 would serve ``today``.
 
-    The servers of a triad compare their licenses by these lines, so that old and new servers agree
-    during an upgrade. Release 0.3.0 differs from `choose_lines` in four ways:
+    The servers of a triad check that they have the same license by comparing these lines. In this
+    way, servers of release 0.3.0 and of later releases agree during an upgrade. Release 0.3.0
+    differs from the present rules in four ways:
 
-    - It serves no rival orders.
-    - A SUPERSEDE line goes on replacing other lines after its own last day.
+    - Of rival orders, it serves only the winner.
+    - A SUPERSEDE line goes on replacing other lines after it has expired.
     - A SUPERSEDE line replaces lines of its own file even before its START.
-    - A FEATURE line uses the first fitting PACKAGE line of any file, and not of its own file.
+    - A FEATURE line uses the first matching PACKAGE line of all files, without preferring its own.
+
+    With ``has_main``, valid lines of the first file win against the lines of other files.
     """
     if not joined.parts:
         return joined
@@ -124,10 +129,10 @@ def depends_on_day(joined: LicenseFile) -> bool:
 
 
 def list_turns(joined: LicenseFile) -> list[date]:
-    """Return the days on which a server may begin to serve other lines of this license.
+    """Return the days on which the choice of served lines of this license may change, in order.
 
-    These are the START day, and the day after the last day, of each line that may replace another
-    line or be replaced. Examples are a line with SUPERSEDE, and rival orders.
+    Only lines that can replace each other matter, such as rival orders or lines affected by
+    SUPERSEDE. Each such line contributes two days: its START, and the day after its last day.
     """
     packages = Counter(package.name for package in joined.packages)
     lines = [line for line in joined.features if line.attribute("SUPERSEDE") is not None]
@@ -144,9 +149,14 @@ def check_ends(
 ) -> list[Diagnostic]:
     """Return a warning for each served line that has ended, or ends within 30 days.
 
-    ``joined`` has all lines of the server's files, and ``served`` the lines that are served today.
-    A line gets no warning if the customer has renewed it: on the day after its end, other lines of
-    ``joined`` give as many seats of its version. ``has_main`` is passed to `choose_lines`.
+    A line gets no warning if the customer has already installed its renewal. That is so if, on the
+    day after the line's end, the server will serve as many seats of that version as before.
+
+    Args:
+        joined: All lines of the server's files, including lines that start later.
+        served: The lines that are served ``today``.
+        today: The day from which the 30 days are counted.
+        has_main: Whether valid lines of the first file win against the lines of other files.
     """
     lines = {line.line: line for line in served.features}
     may_change = depends_on_day(joined)
@@ -205,17 +215,14 @@ def _find_waiting(
 def _apply_supersede(
     joined: LicenseFile, started: list[FeatureLine], today: date
 ) -> tuple[list[FeatureLine], list[FeatureLine]]:
-    """Mark which of the ``started`` license lines are superseded today.
+    """Work out which of the license lines ``started`` are replaced by SUPERSEDE lines ``today``.
 
-    Returns two lists: the lines with ``superseded_by`` set where it applies, and the expired
-    SUPERSEDE lines that must be deleted from the license text.
+    Returns two lists. The first has the lines, with ``superseded_by`` set on each replaced line.
+    The second has expired SUPERSEDE lines that the caller must delete from the license text; these
+    are missing from the first list.
 
-    SUPERSEDE replaces any line without a date of issue. But that line may be a newer order, since
-    releases up to 0.3.0 wrote no date. So an expired SUPERSEDE line no longer replaces an undated
-    line of another file. It is then deleted, or clients that read the text would still apply it.
-
-    A permanent undated line stays replaced while the feature has another valid order. The customer
-    may have traded it for a subscription, and would otherwise get its seats back for free.
+    An expired SUPERSEDE line is in the second list if it would otherwise replace a line of another
+    file that has no date of issue and has not expired. That undated line is then served again.
     """
     lines = list(mark_superseded(replace(line, superseded_by=None) for line in started))
     superseding = [line for line in lines if list_superseded(line)]
@@ -225,8 +232,14 @@ def _apply_supersede(
     for index, line in sorted(
         enumerate(lines), key=lambda each: (bool(each[1].superseded_by), not each[1].expiry)
     ):
+        # A permanent line stays replaced while the feature has another valid order. The customer
+        # may have traded it for a subscription, and would otherwise get its seats back for free.
         if line.superseded_by and not line.expiry and (line.vendor, line.name) in renewed:
             continue
+        # SUPERSEDE replaces any line without a date of issue. But that line may be a newer order,
+        # since releases up to 0.3.0 wrote no date. So an expired SUPERSEDE line no longer replaces
+        # it. The expired line must leave the text, or clients that read the text would still apply
+        # it.
         if line.superseded_by and line.issued is None and not line.is_expired(today):
             causes = [e for e in superseding if (line.vendor, line.name) in list_superseded(e)]
             file = joined.file_of(line.line)
@@ -265,11 +278,15 @@ def _find_losers(
     has_main: bool,
     own_package_first: bool = True,
 ) -> Losers:
-    """Map each FEATURE line to the line of the same name in another file that wins against it.
+    """Map each losing FEATURE line to the winner, where several files license the same feature.
 
-    Winning lines are not keys of the result. `choose_lines` describes the ranking, in which each
-    file is judged by its first line of that name. With ``own_package_first``, a line uses a PACKAGE
-    line of its own file before those of other files.
+    The winner is ranked as in `choose_lines`: above all, it can be served, is valid ``today``, and
+    ends last. If a file has several lines for the feature, its first line is ranked for all of
+    them.
+
+    With ``has_main``, a valid line of the first file wins even if it ends earlier. With
+    ``own_package_first``, a line for a package is ranked with the PACKAGE line of its own file, if
+    there is one. Otherwise the first matching PACKAGE line of all files is used.
     """
     with_packages = joined if own_package_first else replace(joined, parts=())
 
@@ -290,11 +307,13 @@ def _find_losers(
 def _list_candidates(
     joined: LicenseFile, losers: Losers, today: date, *, has_main: bool
 ) -> dict[FeatureLine, list[FeatureLine]]:
-    """Map each winning FEATURE line to the losing lines that might be served beside it.
+    """Map each winning FEATURE line to the losing lines that could be served as its rivals.
 
-    ``losers`` maps each losing line to its winner. A losing line qualifies if it is valid today,
-    can be served, and is the first of its name in its file. With ``has_main``, a winner from the
-    first file gets no such lines: the administrator's main file is served alone.
+    ``losers`` maps each losing line to its winner. A losing line qualifies if it is valid
+    ``today``, a server can serve it, and it is its file's first line for the feature.
+
+    ``has_main`` says that the first of the joined files is the administrator's main file. A winner
+    from that file is served without rivals, so it is not in the result.
     """
     candidates = defaultdict[FeatureLine, list[FeatureLine]](list)
     for files in _group_by_name_and_file(joined, losers):
@@ -307,12 +326,12 @@ def _list_candidates(
 
 
 def _can_block_upgrade(line: FeatureLine, winner: FeatureLine) -> bool:
-    """Return whether users of the old version in ``line`` can block the seats of ``winner``.
+    """Return whether users of an old version could take all seats of its upgrade, and keep them.
 
-    ``winner`` is an upgrade of ``line`` to a higher version. Unless ``sort=`` says otherwise, the
-    winner's seats are used first, also by users of the old version. When a user of the new version
-    needs such a seat, the server moves its holder to ``line``. It cannot do that if the two lines
-    differ in VENDOR_STRING or DUP_GROUP.
+    ``line`` licenses the old version, and ``winner`` is a rival order for a higher version. With
+    equal ``sort=``, users of both versions get the winner's seats first. Normally the server moves
+    a user of the old version to ``line`` when somebody needs the new version. It cannot do that if
+    the two lines differ in VENDOR_STRING or DUP_GROUP, and the result is then True.
     """
     is_older = version_key(line.version) < version_key(winner.version)
     is_used_later = line.attribute("sort") == winner.attribute("sort")

@@ -17,7 +17,7 @@ _find_signature_part = re.compile("ed25519:|[0-9a-f]{100}").search
 
 
 def list_signed(read: LicenseFile) -> set[str]:
-    """Return the ``SIGN=`` values of the feature lines whose signature is valid, by any key."""
+    """Return the ``SIGN=`` values of the feature lines with a valid signature, whoever signed."""
     fitting = (line for line in read.features if check_signature(read, line) is Signature.FITS)
     return {line.sign or "" for line in fitting}
 
@@ -49,11 +49,11 @@ def list_damaged(read: LicenseFile) -> list[int]:
 
 
 def loses_lines(old: LicenseFile, merged: str) -> bool:
-    """Return whether replacing the file ``old`` by the text ``merged`` loses a line of value.
+    """Return whether the text ``merged`` lacks a line of the file ``old`` that may be needed.
 
-    The caller then keeps a backup. A missing local license with a valid signature does not count,
-    since `merge_licenses` drops it only if it can never be used again. Any other missing line
-    counts, such as a license for a server or a line that cannot be read.
+    If so, the caller keeps a backup before it overwrites the file. Examples are a license for a
+    server, and a line that cannot be parsed. Local licenses with a valid signature are not looked
+    at, because the merge leaves them out only if they can never be used again.
     """
     signed = list_signed(old)
     local = {line.line for line in old.features if line.sign in signed and line.count is None}
@@ -75,11 +75,14 @@ def _list_words(record: Record) -> tuple[str, ...]:
 def merge_licenses(
     old: LicenseFile, new: LicenseFile, is_spent: Callable[[FeatureLine], bool]
 ) -> str | None:
-    """Return a text with the signed lines of ``new``, and the local licenses of ``old``.
+    """Return a license text with the signed lines of ``new``, and the local licenses of ``old``.
 
-    A line of ``old`` is left out if ``is_spent`` says that it can never be used again. The result
-    is None if a signature would not fit in the combined text. That happens if the two files have
-    different SERVER lines, since each signature covers those lines too.
+    A line of ``old`` is left out if ``is_spent`` returns True for it, which means that the line can
+    never be used again.
+
+    The result is None if combining the files would make a signature invalid. That happens if they
+    have different SERVER lines, because each signature is also computed over the file's SERVER
+    lines.
     """
     present, added = list_signed(old), list_signed(new)
     if added <= present:

@@ -69,7 +69,10 @@ def is_shared(hostid: str) -> bool:
 
 
 def warn_if_shared(hostid: str, *, stacklevel: int) -> None:
-    """Warn of a host ID such as that of the loopback interface, which every machine has."""
+    """Issue a Python warning if many machines have this host ID, as with a VPN's adapter.
+
+    ``stacklevel`` is passed on to ``warnings.warn``.
+    """
     if is_shared(hostid):
         warnings.warn(
             f"The host ID {hostid} is the same on every machine, or on many, so the license would"
@@ -132,11 +135,12 @@ def _is_ethernet(path: Path) -> bool:
 
 
 def _leads_out(path: Path) -> bool:
-    """Return whether a virtual interface is linked to another, as a container's is to its host.
+    """Return whether the network interface at ``path`` in ``/sys`` is linked to another interface.
 
-    Linux gives the index of the other end in ``iflink``. The result is wrongly False if both ends
-    happen to have the same index, each in its own network namespace.
+    For example, a container's interface is linked to an interface of its host.
     """
+    # Linux gives the index of the other end in ``iflink``. The result is wrongly False if both ends
+    # happen to have the same index, each in its own network namespace.
     return _read(path, "iflink") != _read(path, "ifindex")
 
 

@@ -24,20 +24,22 @@ from palclient.licenses.versions import version_key
 def admit_rivals(
     served: LicenseFile, candidates: Mapping[FeatureLine, Sequence[FeatureLine]]
 ) -> Iterator[FeatureLine]:
-    """Yield the losing FEATURE lines that are served beside the winning line of their name.
+    """Yield the losing FEATURE lines that are served as rivals, beside their feature's winner.
 
-    ``candidates`` maps each winning line to its losing lines. None of a winner's losing lines is
-    yielded if they allow no checkout that the winner does not allow, as after a plain renewal.
+    ``candidates`` maps each winning line to its losing lines. These are yielded if at least one of
+    them allows something that the winner does not, such as a higher version or more seats. After a
+    plain renewal, for example, the old line is not yielded.
 
-    A losing line is also left out if it, or its PACKAGE line, is signed with another key than the
-    winner. An application refuses a whole feature if it does not know the key of one of its lines.
-    So such a line could lock out the winner's users.
+    A losing line is never yielded if it, or its PACKAGE line, is signed with another key than the
+    winner.
     """
     keys = defaultdict[str, set[str]](set)
     for feature, key in find_signers(served):
         keys[feature].add(key)
     for winner, lines in candidates.items():
         key = _signer(winner)
+        # An application refuses a whole feature if it does not know the key of one of its lines. So
+        # a line with another key could lock out the winner's users.
         fitting = [
             line
             for line in lines
@@ -57,7 +59,11 @@ def admit_rivals(
 
 
 def _includes(own: Entitlement, other: Entitlement) -> bool:
-    """Return whether ``own`` allows every checkout that ``other`` allows."""
+    """Return whether the seats ``own`` allow every checkout that the seats ``other`` allow.
+
+    For that, ``own`` needs the same feature, at least the same version and number of seats, and any
+    BORROW that ``other`` has. Their packages must also have the same OPTIONS.
+    """
     return (
         own.name == other.name
         and version_key(own.version) >= version_key(other.version)
@@ -90,9 +96,9 @@ def _signer(line: FeatureLine | PackageLine) -> str:
 
 
 def find_rivalries(served: LicenseFile) -> dict[int, str]:
-    """Map the line number of each winner and each rival among rival orders to its feature's name.
+    """Map the line numbers of all rival orders, winners included, to the name of their feature.
 
-    Features that have no rival orders are not in the result.
+    A feature that has only one order is not in the result.
     """
     rivals = {line.line: line.name for line in served.features if line.line in served.rivals}
     names = set(rivals.values())

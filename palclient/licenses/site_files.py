@@ -57,8 +57,9 @@ def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
 def _check_total_size(named: Mapping[str, list[str] | None]) -> None:
     """Raise LicenseFileError if the license files together would take too much memory.
 
-    ``named`` maps each path to the files in that folder, or to None if it is a file. A single file
-    that is too large is not counted, since reading it gives a more precise error.
+    The keys of ``named`` are paths. The value is the list of license files for a folder, and None
+    for a file. A file that is too large by itself is left out of the sum, because it gets an error
+    of its own when it is read.
     """
     sizes = {}
     for path, inside in named.items():
@@ -101,8 +102,9 @@ def find_main(
 ) -> LicenseFile | None:
     """Return the server's main license file, whose lines win against those of its other files.
 
-    That is the file at the last of ``paths``, picked from the parsed ``licenses``. The result is
-    None if that path is a folder, or if the file lacks SERVER or FEATURE lines.
+    ``paths`` are the files and folders that the administrator has named, and ``licenses`` are the
+    files read from them. The main file is the last of ``paths``. There is none, and the result is
+    None, if that path is a folder or if the file lacks SERVER lines or feature lines.
     """
     last = Path(paths[-1]).absolute()
     whole = (each for each in licenses if each.servers and each.features)

@@ -73,11 +73,11 @@ def check_servers(draft: Draft, log: DiagnosticLog) -> None:
 
 
 def _check_option(token: Token, index: int, count: int, log: DiagnosticLog) -> None:
-    """Log a triad's option, such as PRIMARY_IS_MASTER, that stands on the wrong SERVER line.
+    """Log a problem if ``token`` is an option for a triad, and is on the wrong SERVER line.
 
-    Such an option belongs on the first of three SERVER lines. ``token`` is any word after a host
-    ID. ``index`` says on which SERVER line it stands, from 0, and ``count`` is the number of SERVER
-    lines.
+    PRIMARY_IS_MASTER and the heartbeat interval belong on the first of three SERVER lines. Any
+    other token is ignored. ``index`` says which SERVER line has the token, from 0, and ``count`` is
+    the number of SERVER lines in the file.
     """
     is_master = token.upper == "PRIMARY_IS_MASTER"
     if not is_master and token.key.upper() not in INTERVAL_KEYS:
@@ -114,7 +114,8 @@ def _check_duplicates(servers: list[tuple[Record, ServerLine]], log: DiagnosticL
 def _check_ports(servers: list[tuple[Record, ServerLine]], log: DiagnosticLog) -> None:
     """Log a warning if a triad's SERVER line has no port, or if the three ports differ.
 
-    Neither is an error (T13), but firewalls and SERVERNAME may not allow for it.
+    Both are allowed (T13). The warning reminds the administrator that firewalls and the clients'
+    SERVERNAME must have the ports that the servers really use.
     """
     for record, server in servers:
         if server.port is None and not any(token.text.isdecimal() for token in record.rest[2:]):
@@ -238,10 +239,11 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
 
 
 def _is_continued_locally(line: FeatureLine, local: list[FeatureLine], today: date) -> bool:
-    """Return whether ``line`` is a local license for which ``local`` has a renewal.
+    """Return whether ``line`` is a local license, and one of the lines ``local`` renews it.
 
-    A renewal is for the same computer, covers the version, and ends later. It must start by the day
-    after ``line`` ends, or by ``today``.
+    A renewal is for the same computer, has at least the same version, and ends later. It must start
+    no later than the day after ``line`` ends. If that day is past, it must have started by
+    ``today``.
     """
     last = line.expiry or date.max
     needed_from = max(last.toordinal() + 1, today.toordinal())
@@ -256,10 +258,11 @@ def _is_continued_locally(line: FeatureLine, local: list[FeatureLine], today: da
 
 
 def _is_renewed(line: FeatureLine, increments: list[FeatureLine]) -> bool:
-    """Return whether INCREMENT lines replace all seats that end on the last day of ``line``.
+    """Return whether new INCREMENT lines make up for the seats that expire together with ``line``.
 
-    The lines in ``increments`` that start on the next day, with at least the version of ``line``,
-    must have as many seats as end on that last day.
+    ``increments`` are the INCREMENT lines of the same feature. For example, ``line`` and one of the
+    increments both end on 31 May, with 7 seats together. The result is True if other increments
+    start on 1 June with at least 7 seats, and at least the version of ``line``.
     """
     ending = [each for each in {line, *increments} if each.expiry == line.expiry]
     last = line.expiry or date.max

@@ -1,7 +1,8 @@
 """Parse the FEATURE, INCREMENT, UPGRADE and PACKAGE lines of a license file from their tokens.
 
-If a required field is invalid, the parser returns None for the line. If an optional field is
-invalid, it logs an error and returns the line, which the module `reader` then drops.
+Each invalid field is logged as an error. If the field is required, the parsing function returns
+None. If it is optional, the function still returns the parsed line, and the module `reader` drops
+the line because of the error.
 """
 
 from __future__ import annotations
@@ -137,7 +138,7 @@ class PackageLine:
 
     @property
     def is_suite(self) -> bool:
-        """Whether checking out a component also checks out the package."""
+        """Whether the line has ``OPTIONS=SUITE``: a component also takes a seat of the package."""
         return "SUITE" in (_look_up(self.attributes, "OPTIONS") or "").upper().split()
 
     @property
@@ -159,10 +160,11 @@ class PackageLine:
 
 
 def is_served(line: FeatureLine | PackageLine, vendors: Collection[str]) -> bool:
-    """Return whether a line's vendor is among ``vendors``, the names on the file's VENDOR lines.
+    """Return whether the file has a VENDOR line for this line's vendor.
 
-    A line with AUTH= is accepted if there is any VENDOR line. FLEXnet serves such lines with a
-    common daemon, whose VENDOR line has the daemon's name and not the vendor's.
+    ``vendors`` are the names on the file's VENDOR lines. For a line with ``AUTH=``, any VENDOR line
+    will do. In FLEXnet, one program serves such lines for many vendors, and the VENDOR line has the
+    name of that program.
     """
     return line.vendor in vendors or (
         bool(vendors) and _look_up(line.attributes, "AUTH") is not None
@@ -244,7 +246,10 @@ def format_date(day: date) -> str:
 
 
 def _read_date(token: Token, log: DiagnosticLog) -> date | None:
-    """Return the date, NEVER for 'permanent' and for the year 0, None if it is invalid."""
+    """Parse the date in ``token``; log an error and return None if it is invalid.
+
+    The word ``permanent``, and a date in the year 0, mean "no end" and give the constant `NEVER`.
+    """
     if token.upper == "PERMANENT":
         return NEVER
     advice = "Write the date as 31-dec-2030, or permanent."

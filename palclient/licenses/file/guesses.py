@@ -20,7 +20,10 @@ from palclient.text.diagnostics import DiagnosticLog, SilentLog
 Parse = Callable[[str, type[DiagnosticLog]], LicenseFile]
 
 GUESSING_LIMIT = 2_000_000
-"""Wrong guesses for one file, in characters: about six thousand guesses of a usual line."""
+"""The total length, in characters, of the wrong guesses after which a file's repair is given up.
+
+That allows about six thousand guesses for license lines of usual length.
+"""
 
 # Reading takes time for each word, so a guess that has many short words counts as a longer one.
 _CHARACTERS_OF_WORD = 25
@@ -32,10 +35,10 @@ _CONTINUATION = re.compile(r"\\[ \t]*+\n\s*+")
 
 
 def has_fitting_line(head: LicenseFile, read: LicenseFile) -> bool:
-    """Return whether a feature or package line of ``read`` has a valid signature.
+    """Return whether any feature or package line of ``read`` has a valid signature.
 
-    A signature also covers the SERVER lines of its file, and these are taken from ``head``. So
-    ``read`` may be a single line that was parsed by itself.
+    A signature is computed over its own line and the file's SERVER lines. The check takes the
+    SERVER lines from ``head``, so ``read`` need not have any.
     """
     lines: list[FeatureLine | PackageLine] = [*read.features, *read.packages]
     return any(check_signature(head, line) is Signature.FITS for line in lines)
@@ -70,11 +73,13 @@ class Guesser:
         return self._parse(text, DiagnosticLog)
 
     def restore(self, head: LicenseFile, terms: str, sign: str) -> str | None:
-        """Undo a mail program's changes to a license line; None if no guess fits its signature.
+        """Return a license line as it was before a mail program changed it, or None.
 
-        ``terms`` is the line up to ``SIGN=``, and ``sign`` is the rest. ``head`` has the SERVER
-        lines, which the signature also covers. A line that is plain ASCII and not wrapped is
-        returned as it is, without a check.
+        Variants of the line are tried until its signature fits one. None means that no variant
+        fitted. A line in plain ASCII that is not wrapped is returned unchanged and unchecked.
+
+        ``terms`` is the text of the line before ``SIGN=``, and ``sign`` is the text from there on.
+        ``head`` is the parsed file, whose SERVER lines are needed to check the signature.
         """
         whole_sign = "".join(sign.split())
         tidy = _CONTINUATION.sub("\\\\\n    ", terms)

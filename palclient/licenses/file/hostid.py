@@ -21,7 +21,11 @@ _match_ipv4 = re.compile(r"(?:[0-9]{1,3}|\*)(?:\.(?:[0-9]{1,3}|\*)){3}").fullmat
 
 
 def check_hostid(at: Token, text: str, log: DiagnosticLog, *, of_server: bool = False) -> None:
-    """Check one or more host IDs, separated by blanks; log what is wrong at the token ``at``."""
+    """Log the errors and warnings of the host IDs in ``text``, which blanks separate.
+
+    The messages point to the token ``at``. ``of_server`` says that the host IDs are from a SERVER
+    line, where DEMO is an error.
+    """
     for hostid in text.split() or [""]:
         fault = find_id_error(hostid)
         if fault is not None:

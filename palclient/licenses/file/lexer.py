@@ -71,8 +71,9 @@ class Record:
 def read_decoded(source: Source, log: DiagnosticLog) -> tuple[str, str | None, bool]:
     """Read a license or options file, and return its text, its path, and whether it is Unicode.
 
-    ``source`` is a path, or the content as ``bytes``; the returned path is then None. A file that
-    is not UTF-8, UTF-16 or UTF-32 is read as Latin-1.
+    ``source`` is a path, or the file's content as ``bytes``. For bytes, the returned path is None.
+    The third value is True for UTF-8, UTF-16 and UTF-32. Any other file is read as Latin-1, and the
+    third value is False.
 
     Raises:
         LicenseFileError: The file cannot be read, is larger than 4 MiB, or is not text.
@@ -142,10 +143,11 @@ def read_records(
 ) -> Iterator[Record]:
     """Yield the logical lines of a file, without comments and empty lines.
 
-    A backslash at the end of a line joins the next line to it. If that next line begins with one of
-    ``keywords``, the backslash is taken for a slip, and the lines are not joined. ``is_rest`` can
-    overrule this. It gets the first line's keyword and the next line's text, and returns True to
-    join them.
+    A backslash at the end of a line joins the next line to it. But if the next line begins with one
+    of ``keywords``, the backslash is taken for a typing error, and the lines stay apart.
+
+    In that case the function ``is_rest`` is asked first, with the keyword of the first line and the
+    text of the next line. If it returns True, the lines are joined after all.
     """
     parts: list[_Line] = []
     in_comment = in_quotes = False

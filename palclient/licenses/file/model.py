@@ -63,15 +63,16 @@ class LicenseFile:
         return DEFAULT_INTERVAL_S if interval_s is None else interval_s
 
     def locate(self, line: int) -> tuple[str | None, int]:
-        """Return from which file a ``line`` of the joined text comes: its path and line number."""
+        """Convert a ``line`` number of the joined text to a file's path and a line in that file."""
         begun = [part for part in self.parts if part[0] <= line]
         first, path = begun[-1] if begun else (1, self.path)
         return path, line - first + 1
 
     def file_of(self, line: int) -> int:
-        """Return a number that identifies which of the joined files a line comes from.
+        """Return a number that identifies from which of the joined files line number ``line`` is.
 
-        It is the count of lines before that file in the joined text, so 0 for the first file.
+        The number is how many lines precede that file in the joined text. So all lines of the first
+        file give 0.
         """
         return line - self.locate(line)[1]
 

@@ -15,7 +15,10 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.versions import version_key
 
 COMPONENTS_LIMIT = 100_000
-"""Components of a file, counted once for each line that enables them."""
+"""The most package components that one license may give seats to.
+
+If several FEATURE or INCREMENT lines license a package, its components count once for each line.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,10 +39,13 @@ class Entitlement:
 
 
 def entitlements(license_file: LicenseFile) -> Iterator[Entitlement]:
-    """Yield the seats that each line gives: first to its own feature, then to package components.
+    """Yield the seats that the lines of a license give to each feature.
 
-    Superseded lines give none. A line with 5 seats of a package with ``COMPONENTS="A B:1.0:2"``
-    gives 5 seats to the package itself, 5 to A and 10 to B.
+    The features that the lines name themselves come first, and then the components of packages.
+    Superseded lines give no seats.
+
+    For example, a FEATURE line has 5 seats of a package with ``COMPONENTS="A B:1.0:2"``, where 2 is
+    a factor for B. That gives 5 seats to the package itself, 5 to A and 10 to B.
     """
     yield from (_own(line) for line in license_file.features if not line.superseded_by)
     for line, package, fits in enabled_packages(license_file):
@@ -69,13 +75,14 @@ def _own(line: FeatureLine) -> Entitlement:
 
 
 def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, PackageLine, bool]]:
-    """Yield each feature line that licenses a package, its PACKAGE line, and whether it counts.
+    """Yield each feature line that licenses a package, with its PACKAGE line and a flag.
 
-    The third value becomes False once the components of all lines so far exceed `COMPONENTS_LIMIT`.
+    The flag is normally True. It is False once the yielded packages have more than
+    `COMPONENTS_LIMIT` components in total, and the components of such a package get no seats.
 
-    A feature line uses only one PACKAGE line: the first with its name, vendor and version, or else
-    the first with its name and vendor that has no version. Among joined files, its own file is
-    searched first, since a renewal may list other components than the earlier order.
+    A feature line belongs to the first PACKAGE line with the same name, vendor and version. Failing
+    that, a PACKAGE line without a version will do. A PACKAGE line in the feature line's own file is
+    preferred to those in other files.
     """
     packages: dict[object, PackageLine] = {}
     for each in _not_superseded(license_file.packages):
@@ -86,6 +93,8 @@ def enabled_packages(license_file: LicenseFile) -> Iterator[tuple[FeatureLine, P
         return
     room = COMPONENTS_LIMIT
     for line in license_file.features:
+        # The line's own file comes first, since a renewal may list other components than the
+        # earlier order.
         fitting = (
             packages.get((file, line.vendor, line.name, version))
             for file in (license_file.file_of(line.line), None)

@@ -80,10 +80,10 @@ def read_license_text(text: str, path: str | None, log: DiagnosticLog) -> Licens
 
 
 def _name_format(read: LicenseFile) -> LicenseFile:
-    """Replace the errors of a file that is RTF, HTML or the like by one that names its format.
+    """If a license file is RTF, HTML or the like, replace its errors by one error that says so.
 
-    In such a file, the lines whose signatures do not fit are dropped too. A plain text file, or a
-    file without errors and broken signatures, is returned unchanged.
+    Lines of such a file whose signature does not fit are also removed from the result. The file is
+    returned unchanged if it is plain text, or if it has neither errors nor wrong signatures.
     """
     key, line = find_text_format(read.text, has_features=bool(read.features))
     key = find_binary_format(read.text[:8].encode("ascii", "replace")) or key

@@ -1,9 +1,11 @@
 """Undo what mail programs and editors do to the text of a license.
 
-Where a wrapped line had a blank, and which encoding a file has, can only be guessed. A guess is
-kept only if a signature then fits, which proves that it is the publisher's text. Each line keeps
-its number, so that messages point to the right line of the user's file. Only lines that had run
-together get new numbers.
+Some damage can be undone only by guessing: whether a line break has replaced a blank, or which
+encoding the file has. A guess is kept only if the line's signature then fits, which proves that the
+text is the publisher's.
+
+Repairs keep the line numbers, so that messages point to the right line of the user's file. The
+exception is lines that had run together: separating them shifts the later numbers.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ _LIMIT_MET = (
 
 
 def _broken(*parts: str) -> str:
-    """Return a regular expression for these parts, with any blanks or line breaks between them."""
+    """Return a regular expression that matches ``parts`` in order, with optional space between."""
     return r"\s*+".join(parts)
 
 
@@ -67,11 +69,11 @@ _CONTINUATION_IN_VALUE = re.compile(r"(?<!\s)\s++\\\s++")
 
 
 def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
-    """Return a license's text with the damage by a mail program or an editor undone.
+    """Return the text of the license ``read``, with damage by a mail program or editor undone.
 
-    For example, a wrapped line is joined again if its signature then fits. A file without errors,
-    whose signatures fit, is returned unchanged. Each change is logged. ``parse`` parses each text
-    that is tried.
+    For example, a wrapped line is joined again if its signature then fits. The text is unchanged if
+    the file has no errors and all its signatures fit. Each change is logged as a warning. ``parse``
+    is the function with which each repaired text is parsed, to check it.
     """
     guesser = Guesser(parse)
     text = _apply((_drop_lead_ins, _restore_line_ends, *_OTHER_STEPS), read, guesser, log).text
@@ -84,10 +86,10 @@ def repair(read: LicenseFile, parse: Parse, log: DiagnosticLog) -> str:
 
 
 def find_limit(read: LicenseFile) -> Diagnostic | None:
-    """Return the file's warning that the repair of its damaged lines was given up, or None.
+    """Return the warning that the repair of this license file was given up; None if it was not.
 
-    The reader repairs lines that mail has damaged by guessing, and gives up when its wrong guesses
-    exceed `GUESSING_LIMIT`.
+    Lines that mail has damaged are repaired by trying variants until the signature fits. The repair
+    stops, with this warning, when the failed variants exceed `GUESSING_LIMIT` characters.
     """
     return next((each for each in read.problems if each.message == _LIMIT_MET), None)
 
@@ -298,9 +300,10 @@ _OTHER_STEPS = (_replace_blanks, _mask_letter, _restore_signed)
 
 
 def _needs_servers(read: LicenseFile, joined: LicenseFile) -> bool:
-    """Return whether no signature fits in ``read``, but one does in ``joined``.
+    """Return whether joining a file's wrapped SERVER lines is what makes its signatures valid.
 
-    ``joined`` is the same file with its wrapped SERVER lines put together again.
+    ``read`` is the file as it was given, and ``joined`` is the file with those lines joined. The
+    result is True if no signature fits in ``read``, and at least one fits in ``joined``.
     """
     return not has_fitting_line(read, read) and has_fitting_line(joined, joined)
 

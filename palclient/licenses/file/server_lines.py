@@ -64,13 +64,11 @@ class VendorLine:
 
 
 def read_server(record: Record, log: DiagnosticLog) -> ServerLine | None:
-    """Parse a SERVER line and log its errors; return None if it names no host.
-
-    A line without a host still counts in the check that a file has one or three SERVER lines (T12).
-    """
+    """Parse a SERVER line and log its errors; return None if it names no host."""
     tokens = _join_placeholder(record.rest)
     if not tokens:
         log.error(record.tokens[0], "SERVER line without a host.", "Write: SERVER HOST HOSTID PORT")
+        # The caller still counts this line when it checks for one or three SERVER lines (T12).
         return None
     host, hostid, options = tokens[0], "", tokens[1:]
     if "@" in host.text or "," in host.text:
@@ -213,10 +211,11 @@ def read_vendor(record: Record, log: DiagnosticLog) -> VendorLine | None:
 
 
 def _read_vendor_field(token: Token, taken: Collection[str]) -> tuple[str, str]:
-    """Return whether a token of a VENDOR line is its PATH, OPTIONS or PORT, and the value.
+    """Return which field of a VENDOR line a token is (PATH, OPTIONS or PORT), and its value.
 
-    Without a keyword, a number is the port, the first other word the path, and the next the options
-    file. ``taken`` has the fields that the line has given so far.
+    ``OPTIONS=`` and ``PORT=`` name their field. A bare number is the port. Any other word is the
+    path, or the options file if the line already has a path. ``taken`` has the names of the fields
+    that came earlier on the line.
     """
     # Not token.key: the field may be quoted as a whole.
     name, _, value = token.text.partition("=")

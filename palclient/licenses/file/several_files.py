@@ -1,9 +1,12 @@
 """Join the license files of one server into one text.
 
-A server sends its clients a single license text, whose signatures they check. A signature covers
-all SERVER lines of the text, so these may stand in it only once. The files are therefore put one
-after the other, and repeated SERVER, VENDOR and feature lines are replaced by empty lines. That
-keeps the line numbers, by which messages point into each file.
+A server sends its clients a single license text, whose signatures they check. Each signature is
+computed over its own line and all SERVER lines of the text. If the SERVER lines of every file were
+kept, no signature would fit.
+
+So the files are put one after the other, and repeated SERVER, VENDOR and feature lines are replaced
+by empty lines. Empty lines keep the numbering, so that a message can name the right line of the
+original file.
 """
 
 from __future__ import annotations
@@ -100,11 +103,11 @@ def drop_lines(joined: LicenseFile, numbers: Collection[int]) -> LicenseFile:
 
 
 def _check_part(file: LicenseFile, head: LicenseFile, offset: int, log: DiagnosticLog) -> None:
-    """Log the problems of one license file that joining it with other files would hide.
+    """Log the problems of one license ``file`` that would not show in the joined text.
 
-    These are a wrong encoding, an empty file, and SERVER lines that are invalid or differ from the
-    SERVER lines of ``head``, the file whose SERVER lines are used. ``offset`` is the number of
-    lines before the file in the joined text.
+    Such problems are a wrong encoding, an empty file, and SERVER lines that are invalid or differ
+    from those of ``head``. ``head`` is the file whose SERVER lines the joined text keeps.
+    ``offset`` is the number of lines that precede ``file`` in the joined text.
     """
 
     def repeat(problem: Diagnostic) -> None:

@@ -239,8 +239,8 @@ def signed_text(license_file: LicenseFile, line: FeatureLine | PackageLine) -> b
 def read_sign(sign: str) -> tuple[bytes, bytes] | None:
     """Split a ``SIGN=ed25519:KEY:SIGNATURE`` value into the public key and the signature.
 
-    Both are empty if the value is damaged. The result is None for another vendor's form of
-    signature, which has no colon.
+    A damaged value gives two empty byte strings. A value without any colon gives None: it is a
+    signature in some other form, such as FLEXnet's.
     """
     if ":" not in sign:
         return None

@@ -31,8 +31,8 @@ def mark_superseded(features: Iterable[FeatureLine]) -> Iterator[FeatureLine]:
 def find_superseding_lines(features: Iterable[FeatureLine]) -> dict[FeatureLine, FeatureLine]:
     """Map each superseded line to the SUPERSEDE line that replaces it.
 
-    If several lines replace it, the line with the earliest START is chosen, since the old line is
-    served only until that day.
+    If several SUPERSEDE lines replace the same old line, the one with the earliest START is chosen.
+    That START is the day on which the old line stops being served.
     """
     superseding: dict[FeatureLine, FeatureLine] = {}
     earliest: dict[tuple[str, str], FeatureLine] = {}
@@ -57,7 +57,10 @@ def _date_of(line: FeatureLine) -> date:
 
 
 def list_superseded(line: FeatureLine) -> list[tuple[str, str]]:
-    """Return vendor and name of the features whose older lines this line replaces."""
+    """Return the features whose older lines ``line`` replaces, as pairs of vendor and name.
+
+    The list is empty unless ``line`` has the keyword SUPERSEDE and a date of issue.
+    """
     names = line.attribute("SUPERSEDE")
     if names is None or line.issued is None:
         return []

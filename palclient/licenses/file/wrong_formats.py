@@ -43,11 +43,13 @@ def find_binary_format(raw: bytes) -> str:
 
 
 def find_text_format(text: str, *, has_features: bool) -> tuple[str, int]:
-    """Return the format of a license text that is not plain, and a line number that shows it.
+    """Detect a license that was saved as RTF, HTML or the like; return the format and a line.
 
-    The format is a key of `WORDS`, such as ``rtf`` or ``html``. Plain text gives ``("", 0)``. With
-    ``has_features``, the text has valid feature lines. Quoted lines (``> FEATURE ...``) and mail
-    headers are then ignored, since a good license may stand in a mail.
+    The format is a key of `WORDS`, such as ``rtf``. The line is the number of the first line that
+    shows this format. Plain text gives ``("", 0)``.
+
+    Mail headers and quoted lines (``> FEATURE ...``) also count as a wrong format, unless
+    ``has_features`` says that the text has valid feature lines too.
     """
     for key, trace in (*_MARKUP.items(), *({} if has_features else _IN_PLACE_OF_LINES).items()):
         if found := re.search(trace, text, re.IGNORECASE | re.MULTILINE):

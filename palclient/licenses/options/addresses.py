@@ -37,13 +37,10 @@ def spell_address(address: str) -> tuple[str, ...]:
 def spell_pattern(pattern: str) -> list[str]:
     """Return ``pattern`` and, if it is an IPv6 address with ``*``, its forms without ``::``.
 
-    A client matches the pattern if one of these forms matches a form from `spell_address`. Each
-    form is returned without and with leading zeros, since a group such as ``0a*`` needs them to
-    match.
-
-    A ``*`` can stand for several groups, so it is not known how many zero groups ``::`` stands for.
-    There is a form for each possible number from two on, or for one if seven groups are written.
-    With a single zero group, ``2001:db8::*`` would also match the next subnet, ``2001:db8:0:1::``.
+    A rule with this pattern applies to a client if any of the forms matches the client's address.
+    In the forms, ``::`` is written out as groups of zeros. A ``*`` may stand for several groups, so
+    the number of zero groups is not known, and there is a form for each number from two on. Each
+    form is returned twice: without and with leading zeros in its groups.
 
     >>> spell_pattern("1:02:3:4::*")[1::2]
     ['1:2:3:4:0:0:*', '1:2:3:4:0:0:0:*']
@@ -55,8 +52,11 @@ def spell_pattern(pattern: str) -> list[str]:
     is_valid = all(map(_is_group, before + after)) and room >= (1 if gap else 0)
     if "*" not in pattern or ":" not in pattern or not is_valid:
         return [pattern]
+    # With a single zero group, ``2001:db8::*`` would also match the next subnet,
+    # ``2001:db8:0:1::``. So ``::`` stands for one group only if seven groups are written.
     runs = range(min(2, room), room + 1) if gap else [0]
     forms = [[*before, *["0"] * zeros, *after] for zeros in runs]
+    # A group such as ``0a*`` matches only the address with leading zeros.
     return [pattern, *(_join(groups, digits=digits) for groups in forms for digits in (1, 4))]
 
 
@@ -69,7 +69,9 @@ def _join(groups: list[str], *, digits: int) -> str:
 
 
 def list_families(name: str) -> tuple[Family, ...]:
-    """Return the families of the addresses that a name in a rule matches; none for a host name.
+    """Return the address families, IPv4 or IPv6 or both, that the name in a rule can match.
+
+    The result is empty for a host name.
 
     >>> [list_families(each) for each in ("10.7.*", "fd12:*", "*", "lab*")]
     [('IPv4',), ('IPv6',), ('IPv4', 'IPv6'), ()]

@@ -59,9 +59,10 @@ class JoinedLines:
         self._end = rf"(?=[\s;]*+(?:#|\Z|{keyword}))"
 
     def find(self, text: str) -> Iterator[Token]:
-        """Yield the keyword of the first option that is joined to each comment or GROUP line.
+        """Yield a token for each comment or GROUP line of ``text`` that has swallowed an option.
 
-        Such an option has lost the line end before it, so it is not in force.
+        That happens when a line break is lost, as in ``GROUP staff ann MAX 2 DRAW USER ann``. The
+        swallowed option has no effect. The token is the keyword of the line's first such option.
         """
         lines = split_lines(text)
         is_alone = sum(bool(line.strip()) for line in lines) == 1
@@ -106,12 +107,15 @@ class JoinedLines:
 
 
 def _find_swallowed(options: Sequence[_Option], *, is_alone: bool) -> _Option | None:
-    """Return the first of one line's ``options`` that seems to have lost its line end, or None.
+    """Return the first option in a comment or GROUP line that seems meant as a line of its own.
 
-    An option directly after ``#`` is commented out on purpose. A single option after other words
-    may be a remark, as in ``# Until June we had MAX 2 DRAW USER ann``. So an option is returned
-    only if it follows another option, if a second option like it follows, or if the file has no
-    other line (``is_alone``).
+    ``options`` are all options that were found in the line. The result is None if they seem to be
+    there on purpose, as in ``# MAX 2 DRAW USER ann`` or ``# Until June we had MAX 2 DRAW USER
+    ann``.
+
+    An option that is not directly after ``#`` is suspicious. It is returned if it follows another
+    option, if the line has a second suspicious option, or if ``is_alone`` says that the whole file
+    is this one line.
     """
     if all(each.keyword in GROUP_TYPES for each in options):
         return None

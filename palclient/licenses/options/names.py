@@ -36,10 +36,11 @@ def full_display(display: str, host: str) -> str:
 
 
 class _Names:
-    """An index that finds which targets of an options file's rules match a client's name.
+    """An index that finds, for a client's user or host name, whom the matching rules name.
 
-    A target is a type and a name, such as ``("GROUP", "staff")``. It is filed under each name that
-    it stands for, such as the group's members. In such a name, ``*`` matches any text.
+    A rule of an options file names a *target*: a type and a name, such as ``("GROUP", "staff")``.
+    The index stores each target under the names that it matches, such as the names of the group's
+    members. A ``*`` in a stored name matches any text.
     """
 
     def __init__(self) -> None:

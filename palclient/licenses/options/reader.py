@@ -121,7 +121,7 @@ class OptionRule:
 
     @property
     def limits_each(self) -> bool:
-        """Whether this is a MAX for each user (ALL_USERS), or for each group (ALL_GROUPS)."""
+        """Whether this is a MAX rule for ALL_USERS or ALL_GROUPS, which limits each separately."""
         each = {("USER", "ALL_USERS"), ("GROUP", "ALL_GROUPS")}
         return self.keyword == "MAX" and (self.type, self.name) in each
 
@@ -130,8 +130,8 @@ class OptionRule:
 class OtherOption:
     """A line of an options file that is kept as text: its keyword and its arguments.
 
-    Examples are NOLOG and TIMEOUT. Servers ignore most of these options. MAX_OVERDRAFT, TIMEOUT and
-    TIMEOUTALL are enforced, and so are also in `OptionsFile.enforced_rules`.
+    Servers ignore most such lines, for example NOLOG. They do enforce MAX_OVERDRAFT, TIMEOUT and
+    TIMEOUTALL, which therefore also appear as rules in `OptionsFile.enforced_rules`.
     """
 
     keyword: str
@@ -280,10 +280,10 @@ def read_options_file(source: Source) -> OptionsFile:
 
 
 def is_options_text(text: str) -> bool:
-    """Return whether a text looks like an options file, judged by its first keyword.
+    """Return whether a text looks like an options file, judged by its first word outside comments.
 
-    Comments are skipped. A text that has only comments counts if options have been joined to a
-    comment by lost line ends.
+    If the text has only comments, it may be an options file that has lost its line breaks. The
+    result is then True if a comment seems to have swallowed an option.
     """
     first = re.search(r"^\s*(\w+)", text, re.MULTILINE)
     return first[1].upper() in _FORMS if first else any(_make_joined_lines().find(text))
@@ -297,9 +297,9 @@ def _make_joined_lines() -> JoinedLines:
 def _lists_members(keyword: str, line: str) -> bool:
     """Return True if ``line`` lists more members of a group, and False if it is a new option.
 
-    ``line`` follows a backslash, and its first word looks like a keyword. ``keyword`` is the
-    keyword of the line before. After a GROUP line, ``max bob`` lists two users, but ``max 2 DRAW
-    USER bob`` is an option after a stray backslash.
+    The line before ``line`` ends with a backslash, and belongs to an option with this ``keyword``.
+    ``line`` itself begins with a word that could be a keyword or a user's name. For example, after
+    a GROUP line, ``max bob`` lists two users, but ``max 2 DRAW USER bob`` is a new option.
     """
     first, *rest = words = line.split()
     if keyword not in GROUP_TYPES or (rest and first.isupper()):
@@ -387,7 +387,10 @@ def _read_fields(record: Record, log: DiagnosticLog) -> dict[str, Token] | None:
 
 
 def _check_value(fields: dict[str, Token], log: DiagnosticLog) -> bool:
-    """Return False and log an error if an INTERNET rule names no IP address or pattern."""
+    """Return whether a rule's NAME is acceptable; log an error if it is not.
+
+    Only a rule of the type INTERNET can fail: its name must be an IP address or a pattern of one.
+    """
     kind, name = fields.get("TYPE"), fields.get("NAME")
     if kind is None or name is None or kind.upper != "INTERNET" or _is_address(name.text):
         return True
