@@ -17,6 +17,7 @@ from palclient.product import Product
 from palclient.runtime.background import BackgroundCall
 from palclient.runtime.polling import wait_until
 from palclient.translation import translate
+from palclient.values import quoted
 
 
 def activate_license(
@@ -100,4 +101,7 @@ def _open_keyring(
     keys = check_keys(publisher_keys)
     if (path := check_license_file(license_file, keys)) is None:
         raise ConfigError("license_file must be a path, got None.")
+    # Otherwise the shop would count this computer, and its license could not be stored.
+    if "\0" in path or os.path.isdir(path):  # noqa: PTH112 - Path.is_dir may raise
+        raise ConfigError(f"license_file must be the path of a file, got {quoted(path)}.")
     return Keyring(product, path, keys)

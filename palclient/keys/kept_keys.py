@@ -5,7 +5,8 @@ computer therefore brings no key there, which would take a second place at the p
 
 Programs of release 0.5.0 share that file, and drop the members that they do not know. So the newer
 facts about each key are in a second file beside it, which ends in ``.notes`` and has no key in it.
-The notes may be missing or out of date, which only changes when the next call is due.
+The notes may be missing or out of date. That changes when the next call is due, and leaves a key
+that was typed into several products with only the last of them.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from palclient.platforms.files import holding_lock, make_private_directory, open
 from palclient.values import replace
 
 FORMAT = 1
-_READ_BYTES = 1 << 20
+_LIMIT_BYTES = 1 << 20
 _LOCK_LIMIT_S = 15.0
 _DAMAGE = (ValueError, TypeError, LookupError, OverflowError, RecursionError)
 
@@ -92,7 +93,7 @@ def _read(path: Path) -> dict[str, KeptKey]:
 
 def _read_bytes(path: Path) -> bytes:
     with open_when_free(str(path)) as file:
-        return file.read(_READ_BYTES)
+        return file.read(_LIMIT_BYTES)
 
 
 def _name_key(key: str) -> str:
@@ -141,6 +142,7 @@ def _add_notes(kept: KeptKey, notes: Any) -> KeptKey:
     )
     return replace(
         kept,
+        earlier_products=frozenset(map(str, notes["products"])) - {kept.product},
         failures=int(notes["failures"]),
         refused_since=_decode_time(notes["refused_since"]),
         purchase_at=_decode_time(notes["purchase_at"]),
@@ -154,6 +156,7 @@ def _decode_time(stored: Any) -> float | None:
 
 def _encode_notes(kept: KeptKey) -> dict[str, object]:
     return {
+        "products": sorted(kept.products),
         "failures": kept.failures,
         "refused_since": kept.refused_since,
         "purchase_at": kept.purchase_at,
@@ -173,6 +176,9 @@ def _write(path: Path, keys: dict[str, KeptKey]) -> None:
 
 
 def _write_private(path: Path, members: dict[str, object]) -> None:
+    # A longer file would be read as damaged, and the user's other keys would be lost with it.
+    if len(content := json.dumps(members).encode()) > _LIMIT_BYTES:
+        raise OSError("the keys are too long")
     # A replacement has the permissions of the file that it replaces.
     os.close(open_private(path, os.O_WRONLY | os.O_CREAT))
-    replace_file(str(path), json.dumps(members).encode())
+    replace_file(str(path), content)

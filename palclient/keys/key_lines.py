@@ -11,7 +11,7 @@ from math import inf
 from palclient.client import wall_clock
 from palclient.client.local.first_and_last_use import FirstAndLastUse
 from palclient.client.local.install import remove_lines
-from palclient.client.local.license import DAY_S, has_trial_ended, read_today
+from palclient.client.local.license import CLOCK_SLACK_S, DAY_S, has_trial_ended, read_today
 from palclient.errors import ConfigError
 from palclient.file_in_use import open_when_free
 from palclient.keys.model import KeptKey, Line, Outcome
@@ -73,6 +73,7 @@ class KeyLines:
         accepted = KeptKey(
             key=kept.key,
             product=kept.product,
+            earlier_products=kept.earlier_products,
             features=tuple(sorted({line.name for line in new.features})),
             signatures=tuple(sorted(signatures)),
             replaced=tuple(sorted(set(kept.signatures) - signatures)),
@@ -95,7 +96,11 @@ class KeyLines:
             # The days count from the first use, so this is the latest end of a trial that runs.
             has_ended = has_trial_ended(line, self._publisher_keys)
             ends_at = min(ends_at, 0.0 if has_ended else wall_clock.read_clock() + days * DAY_S)
-        starts_at = max(0.0, _start_of(find_start(line)))
+        uses = FirstAndLastUse(line.sign or "")
+        with suppress(ConfigError):
+            uses.read()
+        # A line that was used under a clock that was ahead is refused until that time has come.
+        starts_at = max(0.0, _start_of(find_start(line)), (uses.used_at or 0.0) - CLOCK_SLACK_S)
         return Line(feature=line.name, version=line.version, starts_at=starts_at, ends_at=ends_at)
 
     def _list_replaced(

@@ -11,7 +11,7 @@ from math import inf
 from palclient import logs
 from palclient.client import wall_clock
 from palclient.client.local.install import install_for
-from palclient.client.local.license import LocalLicense, check_installable, find_license
+from palclient.client.local.license import LocalLicense, find_license
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.keys import shop
 from palclient.keys.kept_keys import changing_keys, read_keys
@@ -83,7 +83,7 @@ class Keyring:
     def _select(self, stored: dict[str, KeptKey]) -> dict[KeptKey, list[Line]]:
         """Pick the product's keys from all ``stored`` keys, set `keys`, and return their lines."""
         name, now = self.product.name, wall_clock.read_clock()
-        own = [e for e in stored.values() if e.product == name or e.has_brought(self._feature)]
+        own = [e for e in stored.values() if name in e.products or e.has_brought(self._feature)]
         lines = self.lines.read(own)
 
         def find_end(kept: KeptKey) -> float:
@@ -139,7 +139,7 @@ class Keyring:
         Returns what ``license_file`` had before, and the new license.
         """
         answer = shop.fetch_license(self.product, key)
-        given = check_installable(answer, self._feature, self._version, self._publisher_keys)
+        given = shop.read_answer(answer, self._feature, self._version, self._publisher_keys)
         if self._keeps_keys:
             answer = shop.drop_comments(given, lambda text: hide_key(text, key) != text, answer)
         old, new = install_for(
@@ -159,6 +159,7 @@ class Keyring:
             kept = KeptKey(
                 key=key,
                 product=self.product.name,
+                earlier_products=frozenset(name for each in same for name in each.products),
                 signatures=tuple(sign for each in same for sign in each.signatures),
                 version=self._version,
                 asked_at=wall_clock.read_clock(),
@@ -202,14 +203,16 @@ class Keyring:
         This happens under the lock of the file, so no other program of the user makes the same
         call.
         """
-        # A call that cannot be counted is left out: it would be made at every start.
-        with suppress(ConfigError):
+        try:
             with changing_keys(self._file) as stored:
                 if key not in self._list_due(self._select(stored), need):
                     return None
                 self._count_call(stored, key)
-            return stored[key]
-        return None
+        except ConfigError as error:
+            # A call that cannot be counted is left out: it would be made at every start.
+            logs.write("warning", "%s: the license is not renewed: %s", self.product.name, error)
+            return None
+        return stored[key]
 
     def renew_now(self) -> None:
         """Call the shop with each key, due or not, until the license improves: "Try again"."""
@@ -273,7 +276,7 @@ class Keyring:
     def _renew(self, kept: KeptKey) -> None:
         try:
             answer = shop.fetch_license(self.product, kept.key)
-            given = check_installable(answer, "", "0", self._publisher_keys)
+            given = shop.read_answer(answer, "", "0", self._publisher_keys)
             # The file keeps all comments, so the shop's comments would pile up.
             self._install_renewal(kept.key, shop.drop_comments(given, lambda _: True, answer))
         except PalError as error:

@@ -42,7 +42,8 @@ class KeptKey(Value):
     """A license key that the shop has accepted once, and what has happened to it since.
 
     Attributes:
-        product: The name of the product for which the key was typed.
+        product: The name of the product for which the key was last typed.
+        earlier_products: The names of the other products for which the key was typed.
         features: The features of the key's latest license.
         signatures: The signatures of the lines that the key has brought into ``license_file``.
         replaced: The signatures of the lines that the key's latest license has replaced.
@@ -62,6 +63,7 @@ class KeptKey(Value):
 
     key: str = field(repr=False)
     product: str
+    earlier_products: frozenset[str] = frozenset()
     features: tuple[str, ...] = ()
     signatures: tuple[str, ...] = field(default=(), repr=False)
     replaced: tuple[str, ...] = field(default=(), repr=False)
@@ -76,6 +78,11 @@ class KeptKey(Value):
     refused_since: float | None = None
     purchase_at: float | None = None
     dated_lines: tuple[Line, ...] = ()
+
+    @property
+    def products(self) -> frozenset[str]:
+        """The names of all products for which the key was typed."""
+        return self.earlier_products | {self.product}
 
     @property
     def has_failed(self) -> bool:

@@ -23,6 +23,8 @@ AFTER_FAILURES_IN_LAST_DAYS_S = HOUR_S
 JITTER = 0.1
 # The longest pause while a program runs without the key's license.
 WITHOUT_LICENSE_S = HOUR_S
+# For how long after a line's end a program whose feature is not known counts as without it.
+LAPSE_LASTS_S = 90 * DAY_S
 # After the user has pressed Buy or Renew: the pause, and for how long it applies.
 WHILE_PAYING_S = MINUTE_S
 PAYING_LASTS_S = 15 * MINUTE_S
@@ -75,6 +77,8 @@ def schedule_calls(
             due[kept.key] = _find_due_time(kept, lines, now, last_days_s, wanted)
         else:
             due[kept.key] = inf
+        if need is None and _has_lapsed(kept, lines, now):
+            due[kept.key] = min(due[kept.key], _add(kept.asked_at, WITHOUT_LICENSE_S, now))
     return due
 
 
@@ -90,6 +94,20 @@ def _may_bring(kept: KeptKey, lines: Collection[Line], need: Need, *, is_covered
         is_own = any(line.permits(need.feature, need.version) for line in lines)
         return kept.has_brought(need.feature) and not is_own
     return True
+
+
+def _has_lapsed(kept: KeptKey, lines: Collection[Line], now: float) -> bool:
+    """Return whether a line of the key has ended lately, and none of its valid lines replaces it.
+
+    For example, the card for a module has failed, and the shop now answers with only the program's
+    line. A caller of ``renew_license`` names no feature, so it may be waiting for that module.
+    """
+    valid = [line for line in lines if line.is_valid(now)]
+    return any(
+        ended.ends_at <= now < ended.ends_at + LAPSE_LASTS_S
+        and not any(line.permits(ended.feature, ended.version) for line in valid)
+        for ended in kept.dated_lines
+    )
 
 
 def _find_due_time(

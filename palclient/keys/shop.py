@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from unicodedata import category
 
+from palclient.client.local.license import check_installable
 from palclient.errors import ActivationRefused, LocalLicenseRefused, PalError
 from palclient.keys.model import Outcome
 from palclient.licenses import computer
@@ -49,6 +50,21 @@ def fetch_license(product: Product, key: str) -> bytes:
     return text.encode(errors="replace") if isinstance(text, str) else text
 
 
+def read_answer(answer: bytes, feature: str, version: str, keys: tuple[bytes, ...]) -> LicenseFile:
+    """Parse the shop's answer, as `check_installable` does. Raises LocalLicenseRefused."""
+    try:
+        return check_installable(answer, feature, version, keys)
+    except LocalLicenseRefused as refusal:
+        # The usual words ask for another file. But this user has typed a key, and has got something
+        # like the login page of a hotel's Wi-Fi.
+        is_no_license = refusal.cause == "unreadable" or (
+            refusal.cause == "no-line" and not feature
+        )
+        if is_no_license and not refusal._told:  # noqa: SLF001 - names a license's damaged lines
+            refusal._told = NoLicenseFetched("").user_message  # noqa: SLF001 - not for applications
+        raise
+
+
 def free_place(product: Product, key: str) -> None:
     """Tell the shop that this computer no longer uses a key. Raises as `fetch_license` does."""
     assert product.deactivate is not None
@@ -67,7 +83,8 @@ def _call(
         return function(key, computer.computer_id())
     except ActivationRefused:
         raise
-    except Exception as error:
+    # SystemExit would end only the worker thread, and the caller would wait for it in vain.
+    except (Exception, SystemExit) as error:
         what = hide_key(f"{type(error).__name__}: {error}", key)
         raise failure(f"{name} raised {what}") from error
 

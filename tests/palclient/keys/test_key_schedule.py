@@ -85,11 +85,26 @@ def test_a_key_is_due_while_a_line_of_it_has_an_end():
     assert pause([line(), line(30, "G")], features=("F", "G")) == DAY
     assert pause([line(), line(30, version="2.0")]) == DAY
     assert pause([line(), line(-1, "G")], features=("F", "G")) == HOUR
-    assert pause([line()], dated_lines=(line(-9, "G"),)) == DAY
+    assert pause([line()], dated_lines=(line(-99, "G"),)) == DAY
     assert pause([line()], dated_lines=(line(-9),)) == inf
     assert pause([line(-1, "G"), line(30)], outcome=REFUSED) == DAY
     assert pause([]) == HOUR
     assert pause([], features=()) == DAY
+
+
+@pytest.mark.parametrize(
+    "ended, wanted, expected",
+    [
+        (line(0, "G"), None, HOUR),
+        (line(-89.9, version="2.0"), None, HOUR),
+        (line(-90, "G"), None, DAY),
+        (line(1, "G"), None, DAY),
+        (line(-1, version="0.9"), None, DAY),
+        (line(-1, "G"), need(is_met=True), DAY),
+    ],
+)
+def test_a_program_of_unknown_needs_may_run_without_a_line_that_has_ended(ended, wanted, expected):
+    assert pause([line(30)], wanted, dated_lines=(ended,)) == expected
 
 
 def test_acquire_also_asks_for_what_the_lines_do_not_cover():

@@ -1,9 +1,12 @@
-"""Kept keys while the disk fills up, or another program changes them during a call."""
+"""Kept keys with a full disk, a wrong clock, a faulty shop, or other programs that use them."""
 # ruff: noqa: F811 - fixtures
+
+from dataclasses import replace
 
 import pytest
 
-from palclient import ActivationRefused, ConfigError
+from palclient import ActivationRefused, ConfigError, PalError, activate_license, checkout
+from palclient.dialog.states import Action
 from palclient.keys import kept_keys, keyring
 from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.model import Outcome
@@ -33,9 +36,10 @@ def fill_disk(monkeypatch):
     monkeypatch.setattr(kept_keys, "make_private_directory", refuse)
 
 
-def test_a_call_that_cannot_be_counted_is_not_made(user, monkeypatch):
+def test_a_call_that_cannot_be_counted_is_not_made(user, monkeypatch, caplog):
     fill_disk(monkeypatch)
     assert (user.renew(), user.calls) == (False, [])
+    assert "No space left" in caplog.text
 
 
 def test_a_paid_license_is_installed_although_the_keys_cannot_be_written(user, monkeypatch):
@@ -104,3 +108,83 @@ def test_a_refused_deactivation_does_not_show_the_key(computer):
     with pytest.raises(ActivationRefused) as caught:
         free_place(computer.make_product(deactivate=refuse), "KEY-12345")
     assert caught.value.user_message == "*** is unknown."
+
+
+def test_a_key_that_was_typed_into_two_products_is_renewed_by_each(user):
+    products = [user.product, replace(user.product, name="Sketch Viewer")]
+    user.product = products[1]
+    user.activate()
+    for user.product in products * 2:
+        user.move_clock(DAY)
+        assert user.renew()
+    user.move_clock(DAY)
+    user.product = replace(user.product, name="Another program")
+    assert not user.renew()
+
+
+def test_a_key_stays_with_its_product_when_an_older_program_takes_it_for_another(user, tmp_path):
+    [path] = tmp_path.rglob("keys/*.json")
+    path.write_text(path.read_text().replace('"Sketch"', '"Sketch Viewer"'))
+    assert user.renew()
+
+
+def test_a_module_that_is_paid_again_comes_within_the_hour(computer):
+    both = computer.shop = lambda _: computer.local.issue("F") + computer.local.issue("G", days=30)
+    computer.activate()
+    computer.shop = lambda _: computer.local.issue("F")
+    computer.move_clock(32 * DAY)
+    computer.renew()
+    computer.shop = both
+    computer.move_clock(HOUR)
+    assert computer.renew()
+
+
+def test_a_license_that_a_corrected_clock_has_spoilt_is_asked_for_each_hour(user):
+    same = user.local.issue("F", days=30)
+    user.shop = lambda _: same
+    user.renew()
+    user.move_clock(20 * DAY)
+    checkout("F", **user.local.arguments).checkin()
+    user.move_clock(-20 * DAY + HOUR)
+    user.shop = lambda _: user.local.issue("F", days=31)
+    assert user.renew()
+    checkout("F", **user.local.arguments).checkin()
+
+
+@pytest.mark.parametrize("answer", ["<html>Log in to the Wi-Fi</html>", "", "# no lines"])
+def test_an_answer_that_is_no_license_is_told_as_a_shop_out_of_reach(computer, answer):
+    computer.shop = lambda _: answer
+    with pytest.raises(PalError) as caught:
+        computer.activate()
+    assert "could not be reached" in caught.value.user_message
+
+
+def test_the_window_tells_a_login_page_from_the_key_of_another_feature(computer):
+    program = computer.start()
+    for answer, told in (
+        ("<html>", "not be reached"),
+        (computer.local.issue("G"), "no license for"),
+    ):
+        computer.shop = lambda _, answer=answer: answer
+        program.press(Action.ACTIVATE, "KEY-12345")
+        assert told in program.page.problem
+
+
+def test_a_shop_function_that_exits_is_a_failure(user):
+    user.fail(SystemExit(3))
+    assert not user.renew()
+    assert "SystemExit: 3" in read_keys(str(user.local.path))["KEY-12345"].detail
+
+
+@pytest.mark.parametrize("path", ["", ".", "a\0b"])
+def test_a_path_that_can_be_no_file_takes_no_place_at_the_shop(computer, path):
+    arguments = {**computer.local.arguments, "license_file": path}
+    with pytest.raises(ConfigError, match="license_file must"):
+        activate_license("KEY-12345", product=computer.product, **arguments)
+    assert computer.calls == []
+
+
+def test_a_key_too_long_to_keep_costs_no_other_key(user, monkeypatch):
+    monkeypatch.setattr(kept_keys, "_LIMIT_BYTES", 2000)
+    user.activate("x" * 2000)
+    assert list(read_keys(str(user.local.path))) == ["KEY-12345"]
