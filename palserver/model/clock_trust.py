@@ -97,13 +97,22 @@ class ClockTrust:
 
         Their time then decides whether a license has started or ended. For example, this clock
         shows 2031 and both others show 2030: a license that ends with 2030 is still served. If all
-        three clocks differ, or only two are known, the result is None and this clock decides.
+        three clocks differ, the result is None and this clock decides.
+
+        After a restart, only one other clock may be known. What this clock showed before a jump
+        then counts as the second vote, so that the restart does not end the license.
         """
-        if len(self.voters) != 2:
+        if not self.voters or any(abs(each.wall_s - epoch_s) <= JUMP_S for each in self.voters):
             return None
+        if len(self.voters) == 1:
+            # The time before the jump lacks the time for which this server was down. So the other
+            # clock need not match it, but only be nearer to it than this clock is.
+            (voter,) = self.voters
+            before_s = self.own.trusted_s
+            is_nearer = abs(voter.wall_s - before_s) < abs(epoch_s - before_s)
+            return voter if is_nearer else None
         one, other = self.voters
-        is_alone = all(abs(each.wall_s - epoch_s) > JUMP_S for each in self.voters)
-        if not is_alone or abs(one.wall_s - other.wall_s) > JUMP_S:
+        if abs(one.wall_s - other.wall_s) > JUMP_S:
             return None
         return Epochs(min(one.wall_s, other.wall_s), min(one.trusted_s, other.trusted_s))
 
@@ -143,10 +152,15 @@ class ClockTrust:
                 " seats and the usage history go by the earlier time.",
             )
         if self.majority_against(self.own.wall_s):
+            agreeing = (
+                "The clocks of the other two servers"
+                if len(self.voters) == 2
+                else "Another server's clock and this clock before its jump"
+            )
             yield Alert(
                 kind="clock",
-                text="The clocks of the other two servers agree, so licenses and borrowed seats go"
-                " by their time. Correct this server's clock.",
+                text=f"{agreeing} agree, so licenses and borrowed seats go by their time. Correct"
+                " this server's clock, unless it is the right one.",
             )
         for name, other in sorted(self.others.items()):
             if abs(ahead_s := other.wall_s - self.own.wall_s) > JUMP_S:

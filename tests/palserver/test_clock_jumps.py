@@ -148,3 +148,25 @@ def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe
     trust.voters = [Epochs(*each) for each in voters]
     config = with_clock(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
     assert (config.wall_epoch_s, config.safe_epoch_s) == (wall_s, safe_s)
+
+
+@pytest.mark.parametrize(
+    "jump_s, other_s, decides_s",
+    [
+        (YEAR_S, 0, 0),
+        (YEAR_S, 2 * DAY_S, 2 * DAY_S),
+        (-YEAR_S, 2 * DAY_S, 2 * DAY_S),
+        (YEAR_S, YEAR_S - 30, YEAR_S),
+        (-120, YEAR_S, -120),
+        (120, -YEAR_S, 120),
+        (0, YEAR_S, 0),
+    ],
+)
+def test_one_other_clock_decides_only_if_it_speaks_against_a_jump(jump_s, other_s, decides_s):
+    trust = ClockTrust(0.0, 0.0)
+    trust.follow(jump_s, 0.0)
+    trust.voters = [Epochs(other_s, other_s)]
+    config = with_clock(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
+    assert config.wall_epoch_s == decides_s
+    is_said = any("before its jump agree" in each.text for each in trust.alerts())
+    assert is_said is (decides_s != jump_s)
