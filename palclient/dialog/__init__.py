@@ -13,6 +13,7 @@ What the dialog does:
     work.py          the calls that block: checkout, activation, reading the user's files
     server_field.py  read the server that a user has typed, and ask that server about itself
     local_terms.py   what the license file says beyond the running lease; the time of a reminder
+    modules.py       the other features of the user's keys, if their licenses end first
     standing.py      a snapshot of a running lease, and the days until which it can be borrowed
     running.py       the private parts of a lease that the dialog needs
     desktop.py       open a link, and save the details for support

@@ -32,7 +32,7 @@ def compose_lease(now: Situation) -> Page:
         case Kind.TRIAL:
             page = _compose_trial(now, now.standing)
         case Kind.LOCAL:
-            page = _compose_local(now, now.standing)
+            page = _add_modules(_compose_local(now, now.standing), now)
         case Kind.SEAT | Kind.LOAN:
             page = _compose_seat(now, now.standing)
         case Kind.LOST:
@@ -68,7 +68,7 @@ def compose_thanks(now: Situation) -> Page:
         icon="warning" if now.damage else "success",
         heading=translate("Thank you"),
         text=now.notice or text,
-        facts=facts,
+        facts=(*facts, *_list_modules(now)),
         status=promise,
         offers=(Action.ENTER_LICENSE,) if now.damage else (),
         default=now.cancel,
@@ -220,32 +220,66 @@ def _compose_local(now: Situation, standing: Standing) -> Page:
         return rank(page, now.cancel, now.offer_entry(), now.offer_server())
     is_ending = _is_ending(now, standing)
     if is_ending:
-        heading = translate("Your license for {feature} ends within a day", feature=name)
-        if days != 1:
-            heading = translate(
-                "Your license for {feature} ends in {days} days", feature=name, days=days
-            )
+        heading = _announce_end(name, days)
         page = replace(page, icon="warning", heading=heading, text=_describe_future(now, standing))
     if now.renewal is not None and (is_ending or _is_from_key(now, standing)):
         if not is_ending:
             page = replace(page, heading=translate("Your license could not be renewed"))
-        return _tell_stalled_renewal(page, now, standing)
+        until = _name_last_day(translate("The program works until:"), standing.last_day)
+        return _tell_stalled_renewal(replace(page, facts=(until,)), now)
     purchase = now.offer_purchase(Action.RENEW)
     main = purchase if purchase and is_ending else now.cancel
     return rank(page, main, purchase, now.offer_entry(), now.offer_server())
 
 
-def _tell_stalled_renewal(page: Page, now: Situation, standing: Standing) -> Page:
-    """Return the page for a subscription whose renewal has failed.
+def _announce_end(name: str, days: int) -> str:
+    if days == 1:
+        return translate("Your license for {feature} ends within a day", feature=name)
+    return translate("Your license for {feature} ends in {days} days", feature=name, days=days)
 
-    It tells the user the cause, the last day of the license, and what to do.
-    """
-    page = replace(
-        page,
-        icon="warning",
-        text=now.explain_renewal() or page.text,
-        facts=(_name_last_day(translate("The program works until:"), standing.last_day),),
+
+def _list_modules(now: Situation) -> tuple[Row, ...]:
+    """Return a row with the last day of each module that is in trouble, but still works."""
+    return tuple(
+        _name_last_day(translate("{feature} works until:", feature=each.feature), each.last_day)
+        for each in now.seen.modules
+        if each.days_left
     )
+
+
+def _add_modules(page: Page, now: Situation) -> Page:
+    """Return the page of a local license with what is wrong with the modules of the user's keys.
+
+    The module that ends first gets the whole page if the program's license is permanent, or if the
+    window has opened to remind of the module. Otherwise the page stays about the program.
+    """
+    assert now.standing is not None
+    if not now.seen.modules:
+        return page
+    first = next((each for each in now.seen.modules if each.days_left), None)
+    has_come_for_module = now.is_reminder and page.icon != "warning"
+    if first is None or not (now.standing.last_day is None or has_come_for_module):
+        ended = (each.feature for each in now.seen.modules if not each.days_left)
+        note = join(*(translate(WITHOUT_SALE["ended"], feature=name) for name in ended))
+        page = replace(page, note=note, facts=(*page.facts, *_list_modules(now)))
+        if page.icon == "warning":
+            return page
+        return rank(page, page.default, now.offer_payment(), Action.RETRY, *page.offers)
+    heading = translate("Your license for {feature} could not be renewed", feature=first.feature)
+    page = Page(
+        state=now.state,
+        heading=_announce_end(first.feature, first.days_left) if first.is_ending else heading,
+        text=translate("Renew it to go on using {feature}.", feature=first.feature),
+        facts=_list_modules(now),
+        status=translate("The rest of {feature} goes on working.", feature=now.product.name),
+    )
+    # That the site has seats of the program says nothing about the module.
+    return _tell_stalled_renewal(page, replace(now, kept_key=first.kept, site_has_feature=False))
+
+
+def _tell_stalled_renewal(page: Page, now: Situation) -> Page:
+    """Return the page of a subscription that has not renewed, with the cause and what to do."""
+    page = replace(page, icon="warning", text=now.explain_renewal() or page.text)
     # A payment does not help while the shop is away, and is needless if the site has seats.
     payment = None if now.is_renewal_stuck or now.site_has_feature else now.offer_payment()
     main = Action.RETRY if now.is_renewal_stuck else payment or now.cancel

@@ -2,7 +2,8 @@
 
 Usually ``acquire`` shows the reminder itself. It cannot if the shop refuses a renewal only after
 the program has started, or if the program stays open for days. For these cases, a timer in the
-program's own event loop calls `Reminder.step`.
+program's own event loop calls `Reminder.step`. The end of a module is always told in this way,
+since it is no reason to hold up the program's start.
 """
 
 from __future__ import annotations
@@ -68,8 +69,13 @@ class Reminder:
         is_quiet = since is not None and abs(wall_clock.read_clock() - since) < DAY_S
         if lease.is_local and lease.valid and not is_quiet:
             with suppress(RuntimeError):  # no thread is left, or the program is exiting
-                ask = partial(self._work.is_reminder_due, lease, self._product)
-                self._is_due = BackgroundCall(ask)
+                self._is_due = BackgroundCall(partial(self._claim, lease))
+
+    def _claim(self, lease: Lease) -> bool:
+        """Return whether a reminder of the lease or of a module is due, and record it. Blocks."""
+        if self._work.is_reminder_due(lease, self._product):
+            return True
+        return self._work.is_module_reminder_due(lease, self._product)
 
     def _open_if_due(self, is_due: BackgroundCall[bool], lease: Lease) -> None:
         if not is_due.is_done:
@@ -77,6 +83,7 @@ class Reminder:
         self._is_due = None
         if is_due.take():
             dialog = Acquisition.of_lease(lease, self._title, self._product)
+            dialog.is_reminder = True
             view = self._new_view()
             self._closing.callback(view.close)
             self._window = view, self._closing.enter_context(dialog)

@@ -45,6 +45,7 @@ class Situation(Value):
         is_key_for_feature: Whether ``kept_key`` has ever brought a license for the feature.
         is_asking_shop: Whether the dialog is waiting for the shop to renew ``kept_key``.
         is_deactivated: Whether the user has just taken the license off this computer.
+        is_reminder: Whether the window has opened by itself in a running program.
         cancel: The button that ends the dialog.
         task: The status text while the work for a button runs, such as "Asking your supplier".
         notice: The status text after that work, such as "The ID is copied."
@@ -68,6 +69,7 @@ class Situation(Value):
     is_key_for_feature: bool
     is_asking_shop: bool
     is_deactivated: bool
+    is_reminder: bool
     can_go_back: bool
     cancel: Action
     task: str

@@ -20,6 +20,7 @@ from palclient.client.local.license import read_today
 from palclient.config import TypedServers
 from palclient.dialog import desktop, running
 from palclient.dialog.local_terms import Gain
+from palclient.dialog.modules import Module
 from palclient.dialog.page import Action as Action
 from palclient.dialog.page import Page as Page
 from palclient.dialog.page import State as State
@@ -61,6 +62,8 @@ RETRY_S = 3.0
 # The usage report can be large, and everybody in the queue asks for it.
 HOLDERS_S = 15.0
 WATCH_S = 0.25
+# How often an open window reads what the renewal in the background has stored with the keys.
+KEYS_S = 2.0
 # The publisher's function may have no limit of its own.
 ACTIVATION_S = 60.0
 # To hide a shorter key in the details would also hide parts of ordinary words.
@@ -113,6 +116,7 @@ class Acquisition:
         usual_title = translate("License") if product is None else product.name
         self.title = usual_title if title is None else title
         self.is_done = False
+        self.is_reminder = False
         self._show_at = monotonic() + QUIET_S
         self._state, self._turn = State.CONNECTING, 0
         self._composed: tuple[object, Page] | None = None
@@ -149,6 +153,7 @@ class Acquisition:
         self._retry_at = self._list_at = self._watch_at = self._give_up_at = NEVER
         # When the dialog last checked which keys are due, and the last day that it then found.
         self._keys_checked_at = wall_clock.read_clock()
+        self._keys_read_at = self._keys_checked_at
         self._renewed_until: date | None = None
         self._has_opened_shop = False
 
@@ -225,6 +230,7 @@ class Acquisition:
         if now >= self._watch_at and "task" not in self._calls:
             self._watch()
         self._renew_if_due()
+        self._read_keys_if_due()
         if self._work.places:
             self._place = self._work.places.pop()
         return None if self.is_done or now < self._show_at else self._compose()
@@ -609,6 +615,22 @@ class Acquisition:
             self._start_again()
         self._renewed_until = last_day
 
+    def _read_keys_if_due(self) -> None:
+        """Start to read the stored license keys again, so that a page tells of the latest call."""
+        now = wall_clock.read_clock()
+        is_idle = self._calls.keys().isdisjoint(("task", "keys"))
+        is_shown = self._standing is not None and self._kept_key is not None
+        if is_shown and is_idle and abs(now - self._keys_read_at) >= KEYS_S:
+            self._keys_read_at = now
+            self._start("keys", partial(self._work.find_modules, self._lease), self._take_modules)
+
+    def _take_modules(self, modules: tuple[Module, ...]) -> None:
+        """Store the modules, and leave the page of the purchase if a module has been renewed."""
+        troubled = {each.feature for each in self._seen.modules}
+        self._seen = replace(self._seen, modules=modules)
+        if self._state is State.PURCHASE and troubled - {each.feature for each in modules}:
+            self._show_lease()
+
     def _ask_shop(self, call: Callable[[], Result], take: Callable[[Result], None]) -> None:
         self._start_task(translate("Asking your supplier"), call, take)
         self._give_up_at = monotonic() + ACTIVATION_S
@@ -778,6 +800,7 @@ class Acquisition:
             is_key_for_feature=bool(kept and kept.has_brought(self._work.feature)),
             is_asking_shop=self._work.is_asking_shop,
             is_deactivated=self._is_deactivated,
+            is_reminder=self.is_reminder,
             can_go_back=self._can_go_back,
             cancel=cancel if self._owns_lease else Action.CLOSE,
             task=self._task,

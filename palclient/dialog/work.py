@@ -38,6 +38,7 @@ from palclient.dialog.local_terms import (
     read_last_reminder,
     read_terms,
 )
+from palclient.dialog.modules import Module, find_modules
 from palclient.dialog.server_field import Finding, examine
 from palclient.dialog.standing import DAY_S
 from palclient.errors import (
@@ -87,6 +88,7 @@ class Surroundings(Value):
         is_id_weak: This computer has no stable ID, so ``computer_id`` may change.
         terms: What the license file says about the feature, if the running lease is local.
         refusal: Why the license file has no usable license, apart from trials, for the feature.
+        modules: The other features of the stored license keys that need the user's attention.
     """
 
     servers: str = ""
@@ -99,6 +101,7 @@ class Surroundings(Value):
     is_id_weak: bool = False
     terms: LocalTerms | None = None
     refusal: LocalLicenseRefused | None = None
+    modules: tuple[Module, ...] = ()
 
 
 class Work:
@@ -194,7 +197,7 @@ class Work:
             else:
                 # A license in its last days needs the shop, although the attempt will succeed.
                 if tries_key:
-                    self._ask_shop()
+                    self._ask_shop(lease)
                 attempt()
         except SeatsTaken:
             # After any other denial the next start would lack the license that works today.
@@ -302,6 +305,16 @@ class Work:
         terms = self._read_terms(lease)
         return not (terms and terms.outlasts(last_day)) and claim_reminder(product.name)
 
+    def is_module_reminder_due(self, lease: Lease, product: Product) -> bool:
+        """Return whether to remind the user now that a module ends; if so, record that."""
+        if not any(each.is_ending for each in self.find_modules(lease)):
+            return False
+        if self.renewer is not None and self.renewer.holds_back_reminder():
+            return False
+        # The shop may have answered meanwhile.
+        is_ending = any(each.is_ending for each in self.find_modules(lease))
+        return is_ending and claim_reminder(product.name)
+
     def _has_missed(self, product: Product, last_days_at: float) -> bool:
         """Return whether the user has missed an earlier reminder that the license ends.
 
@@ -335,6 +348,26 @@ class Work:
     def key_ends_at(self) -> float:
         """When the stored license key's license ends, in seconds since 1970; 0 if none is valid."""
         return self._keyring.ends_at if self._keyring else 0.0
+
+    def find_modules(self, lease: Lease | None) -> tuple[Module, ...]:
+        """Read the stored license keys again, and return their modules that need the user.
+
+        There are none unless the product renews and ``lease`` runs on a bought local license.
+        """
+        keyring = self._keyring
+        if keyring is None or not (keys := keyring.read()) or not keyring.product.renews:
+            return ()
+        if lease is None or lease.is_trial or (terms := self._read_terms(lease)) is None:
+            return ()
+        assert self.license_file is not None
+        return find_modules(
+            keys,
+            self.license_file,
+            self._keys,
+            feature=self.feature,
+            last_day=terms.last_day,
+            remind_days=keyring.product.remind_days,
+        )
 
     def is_check_due(self, checked_at: float) -> bool:
         """Return whether it is time to check again if a stored license key needs renewal.
@@ -385,11 +418,11 @@ class Work:
             if lease is not None and len(self._keyring.keys) < len(before):
                 leave_removed_license(lease)
 
-    def _open_keyring(self, product: Product | None) -> Keyring | None:
+    def _open_keyring(self, product: Product | None, module: str = "") -> Keyring | None:
         if product is None or self.license_file is None:
             return None
         version = self._arguments["version"]
-        return Keyring(product, self.license_file, self._keys, self.feature, version)
+        return Keyring(product, self.license_file, self._keys, module or self.feature, version)
 
     def _start_with_key(self, attempt: Callable[[], Lease]) -> Lease:
         """Check out by calling ``attempt``, and renew the stored license keys if that is needed.
@@ -427,13 +460,22 @@ class Work:
                 raise
         return attempt()
 
-    def _ask_shop(self) -> bool:
-        """Renew the stored license keys now; return whether there is then a bought license."""
+    def _ask_shop(self, lease: Lease | None = None) -> bool:
+        """Renew the stored license keys now; return whether there is then a bought license.
+
+        With a ``lease``, the keys of the modules that its window warns of are renewed too.
+        """
         if (keyring := self._keyring) is None or not keyring.read() or not keyring.product.renews:
             return False
         self.is_asking_shop = True
         try:
+            began_at = wall_clock.read_clock()
             keyring.renew_now()
+            # One call for each key, also if it has brought several modules, or the feature too.
+            for module in {each.kept.key: each for each in self.find_modules(lease)}.values():
+                of_module = self._open_keyring(keyring.product, module.feature)
+                if of_module is not None and module.kept.asked_at < began_at:
+                    of_module.renew_now()
         finally:
             self.is_asking_shop = False
         return keyring.read_last_day() is not None
@@ -445,9 +487,8 @@ class Work:
         from palclient.licenses.computer import computer_id, explain_weak_id
         from palclient.user_settings import find_user_file
 
-        if self._keyring is not None:
-            self._keyring.read()
         seen = Surroundings(
+            modules=self.find_modules(lease),
             computer_id=computer_id(),
             is_id_weak=bool(explain_weak_id()),
             terms=self._read_terms(lease),
