@@ -87,7 +87,7 @@ class Overview:
             may_see=may_see,
             is_served=is_served,
             features=shown,
-            more_features=len(detailed) - len(shown),
+            more_features=len(detailed[FEATURES_SHOWN:]),
             tiles=tiles if len(features) > 1 else [],
             has_small_tiles=len(features) > LARGE_TILES,
             feature_count=len(features),

@@ -40,6 +40,13 @@ def test_the_overview_has_what_status_and_usage_have(server):
     assert server.ask("GET", "/").problem == "bad-request", "programs get no page"
 
 
+def test_a_single_feature_without_holders_is_shown_with_no_hint_of_more(server):
+    server.write_license(F="permanent 3")
+    page = Visitor(server.start()).read()
+    assert "F 0 of 3 in use" in page
+    assert "more features" not in page
+
+
 def test_the_overview_and_status_show_rival_orders_line_by_line(server, capsys):
     server.write_license(F="permanent 10")
     upgrade = f"FEATURE F {server.vendor} 2.0 31-dec-2098 2 SIGN=0123ABCD\n"
