@@ -92,6 +92,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.site.license_lock import is_served
     from palserver.site.loaded_files import refusal_alerts, with_defaults
     from palserver.site.options_memory import OptionsMemory
+    from palserver.site.served_memory import ServedMemory
     from palserver.site.wording import fitting_errors
 
     settings = replace(run.settings_of(arguments), state_dir=folder)
@@ -122,7 +123,8 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             files = read_site(replace(settings, server_key=Path(running["key"])))
         if files.refusal:
             raise files.refusal
-        use = Use(list(map(Held._make, running["held"])))
+        recent_triad = ServedMemory(folder).recent_triad(clock.wall_s())
+        use = Use(list(map(Held._make, running["held"])), recent_triad=recent_triad)
         others = ask_before_start(folder, files, is_running=True)
         old = Served.from_json(running["served"])
         judged = judge_change(old, Served.of(files), use, others, clock.wall_s())
@@ -148,6 +150,7 @@ def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert
     last = memory.last and memory.last._replace(until_s=wall_s)
     served = Served.of(files)
     others = ask_before_start(settings.state_dir, files, is_running=False)
-    judged = judge_change(last and last.served, served, Use(), others, wall_s)
+    use = Use(recent_triad=memory.recent_triad(wall_s))
+    judged = judge_change(last and last.served, served, use, others, wall_s)
     # A start does not refuse harmful files. It warns of them.
     return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)

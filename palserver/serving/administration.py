@@ -98,7 +98,7 @@ class Administration:
             self._compare_keys(plan.reread),
             self.former.try_files(plan.reread, asks_again=asks_again),
         )
-        use = Use(count_held(self._node.held()))
+        use = Use(count_held(self._node.held()), recent_triad=self.change_warnings.recent_triad())
         judged = judge_change(self.disk.served, found, use, others, self._node.agreed_s())
         changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
         return judged._replace(changes=changes, problems=[*judged.problems, *keys.problems])

@@ -33,6 +33,10 @@ class ChangeWarnings:
         """Return how the server is used now."""
         return Use(count_held(self._node.held()), self._node.plain_clients.has_any)
 
+    def recent_triad(self) -> str:
+        """Return the names of the triad in which this server has lately served; empty if none."""
+        return self._memory.recent_triad(self._node.agreed_s())
+
     def refresh(self, served: Served) -> bool:
         """Bring the warnings up to date for the files in force.
 

@@ -27,10 +27,13 @@ class Use(NamedTuple):
         held: The checkouts of each feature and version.
         has_plain_clients: Whether a server with TLS also has clients that connect without TLS, as
             ``--allow-plain`` permits.
+        recent_triad: The names of the triad in which this server has lately served, written as in
+            SERVERNAME. Clients still know them if the server has since got a license for one.
     """
 
     held: Sequence[Held] = ()
     has_plain_clients: bool = False
+    recent_triad: str = ""
 
 
 class Judgment(NamedTuple):
@@ -63,7 +66,9 @@ def judge_change(
         wall_s: The present time, in seconds since 1970.
     """
     changes, problems = compare(before, after, use.held, wall_s) if before else Comparison([], [])
-    warnings = [*_new_names(before, after), *_new_transport(before, after, use)] if before else []
+    warnings = []
+    if before:
+        warnings = [*_new_names(before, after, use), *_new_transport(before, after, use)]
     warnings += [
         f"{each.node} has had the same seats as this server, and still runs with another license."
         " If this server has the right license, run `palserver service --uninstall` there."
@@ -90,13 +95,14 @@ def explain_hold(servers: Sequence[Status]) -> str:
     return text if is_triad else text + both
 
 
-def _new_names(before: Served, after: Served) -> Iterator[str]:
+def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
     """Warn of a server that can become master under a name that running programs do not know."""
     old = before.servers.split(",")
     new = after.servers.split(",")
+    known = [*old, *use.recent_triad.split(",")] if len(old) == 1 and use.recent_triad else old
     # A single server that grows to three needs a new name as its secondary.
     for role, name in zip(("primary", "secondary")[: len(old)], new, strict=False):
-        if is_among(name, old):
+        if is_among(name, known):
             continue
         if len(new) == 1:
             yield (

@@ -63,11 +63,25 @@ class ServedMemory:
         self._stored = ""
         self.last: Earlier | None = None
         self.unconfirmed: list[Earlier] = []
+        self._triad = ""
+        self._alone_since_s = 0.0
         with suppress(*_DAMAGE):
             stored = read_json(self._path)
             self.last = _read_earlier(stored["last"])
             self.unconfirmed = list(map(_read_earlier, stored["unconfirmed"]))
+            self._alone_since_s = float(stored["alone_since_s"])
+            self._triad = str(stored["triad"])
             self._stored = json.dumps(stored)
+
+    def recent_triad(self, wall_s: float) -> str:
+        """Return the names of the triad in which this folder has last served; empty if none.
+
+        After a day as a single server the result is empty too, since the clients may by then have
+        been redirected to that one server.
+        """
+        if self.last and _is_triad(self.last.served):
+            return self.last.served.servers
+        return self._triad if wall_s < self._alone_since_s + WARNED_S else ""
 
     def alerts(
         self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
@@ -100,11 +114,16 @@ class ServedMemory:
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
         self.unconfirmed = warned[-UNCONFIRMED_LIMIT:]
+        if self.last and _is_triad(self.last.served) and not _is_triad(served):
+            self._triad = self.last.served.servers
+            self._alone_since_s = wall_s
         self.last = Earlier(served, use)
         members = {
             "version": VERSION,
             "last": _as_json(self.last),
             "unconfirmed": list(map(_as_json, self.unconfirmed)),
+            "triad": self._triad,
+            "alone_since_s": self._alone_since_s,
         }
         if (text := json.dumps(members)) != self._stored:
             with suppress(OSError):
@@ -119,11 +138,16 @@ class ServedMemory:
         """
         if change is None:
             return self.unconfirmed
+        change = change._replace(use=change.use._replace(recent_triad=self.recent_triad(wall_s)))
         recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNED_S]
         if any(_is_same(each.served, served, wall_s) for each in recent):
             # The administrator has put the earlier files back. The clients still fit those.
             change = change._replace(until_s=0.0)
         return [*self.unconfirmed, change]
+
+
+def _is_triad(served: Served) -> bool:
+    return "," in served.servers
 
 
 def _is_same(one: Served, other: Served, wall_s: float) -> bool:
@@ -146,7 +170,8 @@ def _as_json(earlier: Earlier) -> dict[str, object]:
 
 def _read_earlier(members: Mapping[str, Any]) -> Earlier:
     served = Served.from_json(members["served"])
-    use = Use(list(map(Held._make, members["held"])), bool(members["has_plain_clients"]))
+    held = list(map(Held._make, members["held"]))
+    use = Use(held, bool(members["has_plain_clients"]), str(members.get("recent_triad", "")))
     # A value of a wrong type must raise here, where it cannot keep the server from starting.
     judge_change(served, served, use, Others(), 0.0)
     return Earlier(served, use, float(members["until_s"]))

@@ -12,6 +12,7 @@ from palserver.site.changes import Served
 from palserver.site.former_servers import Others
 from palserver.site.judgment import Use, judge_change
 from palserver.site.loaded_files import read_files
+from palserver.site.served_memory import ServedMemory
 from tests.palserver.virtual_site import DAY_S, Site
 
 LINE = "2.0 permanent 3"
@@ -191,6 +192,52 @@ def test_the_way_back_to_the_old_name_is_not_warned_of(site):
         edit(site, *ports)
         restart(site)
     assert site.warnings("files") == []
+
+
+def pretend_it_has_served_in(site, servers):
+    """Make the stopped server's folder one that has last served with these SERVER lines."""
+    site.start().stop()
+    path = site.settings.state_dir / "served.json"
+    stored = json.loads(path.read_text())
+    stored["last"]["served"]["servers"] = servers
+    path.write_text(json.dumps(stored))
+
+
+@pytest.mark.parametrize(
+    "alone_s, primary, is_new", [(0, "1@a", False), (0, "1@d", True), (DAY_S, "1@a", True)]
+)
+def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone(
+    site, alone_s, primary, is_new
+):
+    """After a day, the clients may have been redirected to the one server."""
+    pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
+    site.start()
+    site.wait(alone_s)
+    restart(site)
+    single = site.admin.disk.served
+    triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
+    judged = site.run(site.admin._judge(site.admin.disk.plan, triad))
+    assert any("is a new name" in each for each in judged.warnings) is is_new
+    site.stop()
+    memory = ServedMemory(site.settings.state_dir)
+    start = memory.last._replace(until_s=site.wall_s())
+    assert bool(memory.alerts(start, triad, site.settings, site.wall_s())) is is_new
+    memory.note(start, triad, Use(), site.wall_s())
+    memory = ServedMemory(site.settings.state_dir)
+    assert bool(memory.alerts(None, triad, site.settings, site.wall_s())) is is_new
+
+
+def test_nor_to_a_member_that_has_only_held_back(site):
+    pretend_it_has_served_in(site, servers := "1@a,27000@127.0.0.1,1@c")
+    memory = ServedMemory(site.settings.state_dir)
+    assert memory.recent_triad(site.wall_s() + 400 * DAY_S) == servers
+
+
+def test_the_name_of_a_replaced_machine_is_new_again(site):
+    served = Served.of(read_files(site.settings))
+    old, new = (replace(served, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
+    use = Use(recent_triad=new.servers)
+    assert "1@a is a new name" in judge_change(old, new, use, Others(), 0.0).warnings[0]
 
 
 @pytest.mark.parametrize(
