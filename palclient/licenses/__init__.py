@@ -13,7 +13,9 @@ Where to change what:
     what is licensed  lines_of_day (which lines count on a day), versions (their order),
                       rivals (several orders of one feature)
     what is wrong     judgment (all errors and warnings of a server's files),
-                      enforcement (keywords and rules that the servers do not enforce)
+                      enforcement (keywords and rules that the servers do not enforce),
+                      replaced_license (which of two licenses for different servers should stay)
     local licenses    local (which lines need no server), local_merge (add a license to a file)
-    which machine     machine (host IDs of the network adapters), computer (the computer ID)
+    which machine     machine (host IDs of the network adapters), computer (the computer ID),
+                      server_host (whether a SERVER line names this machine)
 """

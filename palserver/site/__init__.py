@@ -9,8 +9,7 @@ Where to change what:
     the settings         settings, settings_slips (warnings of valid values that are mistakes),
                          etcd_choice (own member of etcd or not), wording (flag or key in messages)
     reading the files    loaded_files (all together), license_sources (licenses and options),
-                         replaced_license (which of two licenses should stay), access_keys, tls,
-                         coming_lines (renewals that start later),
+                         access_keys, tls, coming_lines (renewals that start later),
                          client_text (the license as clients get it)
     this machine         machine (its SERVER line and addresses), late_addresses (as from DHCP),
                          license_lock (no second server for the same license)

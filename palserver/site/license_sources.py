@@ -10,19 +10,30 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, LicenseFileError
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.several_files import OTHER_SERVERS, join_licenses
 from palclient.licenses.judgment import RESTORE, Finding, Judgment, judge_files
 from palclient.licenses.lines_of_day import choose_as_0_3
 from palclient.licenses.options.reader import OptionsFile, read_options_file
+from palclient.licenses.replaced_license import choose_kept
 from palclient.licenses.site_files import find_main, find_options, find_passed_over, read_licenses
 from palserver.licensing.license_check import BAD_SIGNATURE, objection
 from palserver.model.alerts import some_of
 from palserver.site.license_memory import read_served
 from palserver.site.machine import find_addresses, own_hostids
-from palserver.site.replaced_license import choose_kept
 from palserver.site.settings import Settings
 
 ERRORS_SHOWN = 10
+
+
+class OtherServers(LicenseFileError):
+    """The license files are for different servers. The advice names the files to take away.
+
+    Attributes:
+        kept: The SERVER lines of the files that stay.
+    """
+
+    kept: Sequence[ServerLine] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,9 +140,9 @@ def _read(
     judgment = sources.judge(wall_s)
     if judgment.errors and judgment.license.parts and sources.main is None:
         # Of two files for different servers, the error must name the one that has to go.
-        kept = choose_kept(licenses, read_served(settings.state_dir))
-        _refuse_errors(replace(sources, main=kept).judge(wall_s).errors)
-    _refuse_errors(judgment.errors)
+        kept = choose_kept(licenses, utc_day(wall_s), read_served(settings.state_dir))
+        _refuse_errors(replace(sources, main=kept).judge(wall_s))
+    _refuse_errors(judgment)
     return sources, judgment
 
 
@@ -157,8 +168,9 @@ def _explain(error: ConfigError) -> str:
     return " ".join([error.message.partition("\n")[0], error.advice]).strip()
 
 
-def _refuse_errors(errors: Sequence[Finding]) -> None:
-    """Raise LicenseFileError that lists the first few of these errors, if there are any."""
+def _refuse_errors(judgment: Judgment) -> None:
+    """Raise LicenseFileError that lists the first few errors of the files, if there are any."""
+    errors = judgment.errors
     if not errors:
         return
     first = errors[0]
@@ -166,11 +178,11 @@ def _refuse_errors(errors: Sequence[Finding]) -> None:
         where = f"{first.path}, line {first.problem.line}"
         what = f"{where}: {first.problem.message} ({BAD_SIGNATURE})"
         raise LicenseFileError(what, path=first.path, advice=RESTORE)
-    advice = "Correct the file; `palclient license lint` checks it."
+    what = "\n".join(f"{each.path}, {each.problem}" for each in errors[:ERRORS_SHOWN])
     if others := [Path(e.path or "").name for e in errors if e.problem.advice == OTHER_SERVERS]:
         advice = f"Take {some_of(others)} away, unless those are the servers that you want."
-    raise LicenseFileError(
-        "\n".join(f"{each.path}, {each.problem}" for each in errors[:ERRORS_SHOWN]),
-        path=first.path,
-        advice=advice,
-    )
+        error = OtherServers(what, path=first.path, advice=advice)
+        error.kept = judgment.license.servers
+        raise error
+    advice = "Correct the file; `palclient license lint` checks it."
+    raise LicenseFileError(what, path=first.path, advice=advice)

@@ -53,8 +53,8 @@ from palserver.site.client_text import write_client_text
 from palserver.site.coming_lines import ComingLines, find_coming_lines
 from palserver.site.etcd_choice import choose_etcd
 from palserver.site.license_memory import find_served
-from palserver.site.license_sources import Sources, read_sources, utc_day
-from palserver.site.machine import host_of, own_hostids, own_line, widen
+from palserver.site.license_sources import OtherServers, Sources, read_sources, utc_day
+from palserver.site.machine import host_of, own_hostids, own_line, place_of, widen
 from palserver.site.settings import KEY_FILE, Settings, without_folders
 from palserver.site.settings_slips import slip_alerts
 from palserver.site.tls import Certificate, RenewableContext, describe_chain, load_certificate
@@ -237,8 +237,19 @@ def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
     except ConfigError as error:
         with suppress(ConfigError):
             if served := find_served(settings):
-                return replace(_read_files(settings, running, served), refusal=error)
+                files = _read_files(settings, running, served)
+                if isinstance(error, OtherServers):
+                    error.advice += f" Then {_name_next_step(files, error.kept)}."
+                return replace(files, refusal=error)
         raise
+
+
+def _name_next_step(files: Files, servers: Sequence[ServerLine]) -> str:
+    """Say how a server that runs with ``files`` puts a license with these SERVER lines in force."""
+    has_same_place = place_of(files.server) in map(place_of, servers)
+    if has_same_place and len(servers) == len(files.license.servers):
+        return "run `palserver reread`"
+    return "see what `palserver check` says, and restart the server"
 
 
 def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
@@ -246,10 +257,11 @@ def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
     if files.refusal is None:
         return []
     name = Path(getattr(files.refusal, "path", None) or "").name or "that file"
-    text = (
-        f"New files in the license folder are not served. {public_cause(files.refusal, settings)}"
-        f" Correct or remove {name}, and run `palserver reread`."
-    )
+    advice = f"Correct or remove {name}, and run `palserver reread`."
+    if isinstance(files.refusal, OtherServers):
+        advice = files.refusal.advice
+    cause = public_cause(files.refusal, settings)
+    text = f"New files in the license folder are not served. {cause} {advice}"
     return [Alert(kind="files", text=text)]
 
 

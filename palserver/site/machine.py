@@ -16,38 +16,36 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
-from palclient.licenses.machine import machine_ids
+from palclient.licenses.server_host import family_of, host_of, is_own, own_addresses, own_hostids
 from palserver.licensing.license_check import WRONG_HOST
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.model.alerts import Alert
 from palserver.model.roles import Role
 
+__all__ = [
+    "bind",
+    "check_next_place",
+    "find_addresses",
+    "find_place",
+    "host_of",
+    "is_own",
+    "listen",
+    "listen_alerts",
+    "own_addresses",
+    "own_hostids",
+    "own_line",
+    "place_of",
+    "split_address",
+    "widen",
+]
+
 BACKLOG = 2048
-DISCARD_PORT = 9
 LAST_PORT = 65535
-
-
-def host_of(server: ServerLine) -> str:
-    """Return the host of a SERVER line; FLEXnet's ``this_host`` is this machine's name."""
-    return socket.gethostname() if server.host.lower() == "this_host" else server.host.strip("[]")
 
 
 def place_of(server: ServerLine) -> tuple[str, int | None]:
     """Return the host and the port of a SERVER line."""
     return server.host.lower(), server.port
-
-
-def own_hostids(license_file: LicenseFile) -> list[str]:
-    """Return the host IDs of this machine, in each form that a SERVER line can have.
-
-    The form ``INTERNET=`` needs a DNS lookup, and is included only if the license uses it.
-    """
-    name = socket.gethostname()
-    hostids = [*(own.hostid for own in machine_ids()), f"HOSTNAME={name}"]
-    for server in license_file.servers:
-        if "INTERNET=" in server.hostid.upper():
-            hostids += [f"INTERNET={address}" for address in own_addresses(host_of(server))]
-    return hostids
 
 
 def own_line(
@@ -68,6 +66,13 @@ def own_line(
     if len(kept) == 1:
         return kept[0]
     fitting = [each for each in own if node in {None, each[0].value}]
+    if not fitting and own and len(license_file.servers) == 1:
+        raise ConfigError(
+            f"{license_file.path} is a license for one server: it has no SERVER line for a {node}.",
+            advice="If this server belongs to a triad, put the license for three back. For a single"
+            " server, leave out --node.",
+            code=WRONG_HOST,
+        )
     if not fitting:
         raise ConfigError(
             f"{license_file.path} has no SERVER line for a {node} with this machine's host ID.",
@@ -80,30 +85,6 @@ def own_line(
         advice = f"Add --node, one of: {', '.join(role.value for role, _ in fitting)}."
         raise ConfigError("This machine fits several SERVER lines.", advice=advice)
     return fitting[0]
-
-
-def own_addresses(host: str) -> list[str]:
-    """Look up a host name, and return those of its IP addresses that belong to this machine."""
-    try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        return []
-    return list(filter(is_own, dict.fromkeys(str(address[0]) for *_, address in found)))
-
-
-def is_own(address: str) -> bool:
-    """Return whether an IP address belongs to this machine.
-
-    It connects a UDP socket to the address, which sends no packet. The system then chooses the same
-    address as the source only if it is local. To bind the address would not be a reliable test,
-    since some systems allow binding any address.
-    """
-    try:
-        with socket.socket(_family(address), socket.SOCK_DGRAM) as probe:
-            probe.connect((address, DISCARD_PORT))
-            return is_loopback(address) or probe.getsockname()[0] == address
-    except OSError:
-        return False
 
 
 def split_address(text: str) -> tuple[str, int | None]:
@@ -222,9 +203,5 @@ def bind(address: str, port: int) -> socket.socket:
     """Return a listening socket. Raises OSError."""
     is_dual = address == "::" and socket.has_dualstack_ipv6()
     return socket.create_server(
-        (address, port), family=_family(address), backlog=BACKLOG, dualstack_ipv6=is_dual
+        (address, port), family=family_of(address), backlog=BACKLOG, dualstack_ipv6=is_dual
     )
-
-
-def _family(address: str) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in address else socket.AF_INET

@@ -53,6 +53,9 @@ def make_plan(running: Files, read: Read, flags: Sequence[str] = ()) -> Plan:
         # flags, and those must stay accepted.
         if wanted.config:
             _check_edit(now, wanted, restart)
+        # Only a start applies another number of servers, and a start chooses its line by --node.
+        if restart.license.is_triad != running.license.is_triad:
+            own_line(restart.license, own_hostids(restart.license), wanted.node)
     next_settings = with_defaults(wanted, restart)
     # The license of a triad cannot be read with the settings of a single server, nor the reverse.
     if live.uses_etcd != next_settings.uses_etcd or not differences(live, next_settings):

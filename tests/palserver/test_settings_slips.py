@@ -7,6 +7,8 @@ import trustme
 
 from palclient import ConfigError
 from palserver.process import read_site
+from palserver.site.loaded_files import read_files
+from palserver.site.reread_plan import make_plan
 from tests.palserver.test_settings_file import ini, look, settings_of, site, write  # noqa: F401
 
 
@@ -68,6 +70,21 @@ def test_check_and_reread_both_refuse_an_edit_after_which_nobody_is_served(site,
     assert cause in look(site)
     write(ini, "node = primary")
     assert list(site.run(site.admin.reread())["after_restart"]) == ["node"]
+
+
+def test_beside_a_member_of_a_triad_check_refuses_a_single_license_as_its_start_does(site, ini):  # noqa: F811
+    single = site.license.read_text()
+    others = "SERVER lic1 0200DEADBEE1 27000\n{}\nSERVER lic3 0200DEADBEE3 27000\n{}"
+    site.license.write_text(others.format(*single.split("\n", 1)))
+    settings = settings_of("--config", write(ini, "node = secondary"))
+    running = read_files(settings)
+    assert make_plan(running, read_files).restart.role is running.role
+    site.license.write_text(single)
+    for predict_or_start in lambda: make_plan(running, read_files), lambda: read_files(settings):
+        with pytest.raises(ConfigError, match="is a license for one server") as refusal:
+            predict_or_start()
+        assert "put the license for three back" in refusal.value.advice
+        assert "leave out node in palserver.ini" in refusal.value.advice
 
 
 def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart(site, ini):  # noqa: F811

@@ -18,7 +18,7 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.checks import check_servername
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.several_files import join_licenses
+from palclient.licenses.file.several_files import OTHER_SERVERS, join_licenses
 from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import Finding, judge_files, judge_options, place_problems
 from palclient.licenses.lines_of_day import check_ends
@@ -27,6 +27,7 @@ from palclient.licenses.options.reader import (
     is_options_text,
     read_options_file,
 )
+from palclient.licenses.replaced_license import choose_kept
 from palclient.licenses.site_files import (
     explain_no_options,
     find_main,
@@ -172,6 +173,10 @@ def _check_licenses(
     publisher = read_key(options.key).public if options.key else options.publisher_key
     main = find_main(options.file, licenses)
     verdict = judge_files(licenses, rules, today=today, publisher=publisher, main=main)
+    if main is None and any(each.problem.advice == OTHER_SERVERS for each in verdict.errors):
+        # Of two files for different servers, the error must name the one that has to go.
+        main = choose_kept(licenses, today)
+        verdict = judge_files(licenses, rules, today=today, publisher=publisher, main=main)
     if verdict.unchecked:
         print_message(f"Signatures were not checked. {verdict.unchecked}")
     joined = join_licenses(licenses, main)

@@ -13,21 +13,26 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import read_key
-from palserver.licensing.license_check import objection
-from palserver.site.machine import host_of, own_addresses, own_hostids
-from palserver.site.settings import KEY_FILE
+from palclient.licenses.judgment import judge_files
+from palclient.licenses.server_host import host_of, own_addresses, own_hostids
+
+KEY_FILE = "server.pem"
 
 
-def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> LicenseFile | None:
+def choose_kept(
+    licenses: Sequence[LicenseFile], today: date, served: Collection[str] = ()
+) -> LicenseFile | None:
     """Choose which of several licenses for different servers should stay on this machine.
 
     The caller's error then names the other files as the ones to remove. The result is None if no
-    license is for this machine. ``served`` has the paths of the files that were last in force.
+    file is a complete license without errors. ``served`` has the paths of the files that were last
+    in force, which only a server knows.
 
     The first of these tests that tells two licenses apart decides:
 
-    1. The license has the public key of this machine's ``server.pem``, or names this machine.
+    1. The license has this machine's host ID, the public key of its ``server.pem``, and its name.
     2. It was issued later.
     3. It ends later.
     4. It has not been in force yet, so the administrator has just added it.
@@ -39,9 +44,17 @@ def choose_kept(licenses: Sequence[LicenseFile], served: Collection[str]) -> Lic
         end = max(line.expiry or date.max for line in file.features)
         return _fit(file), issued if all_dated else None, end, file.path not in served, _time(file)
 
-    own = [e for e in licenses if e.servers and e.features and not objection(e, own_hostids(e))]
+    complete = [each for each in licenses if each.servers and each.features]
+    valid = [each for each in complete if not judge_files([each], today=today).errors]
+    # `license lint` may run on another machine than the server, where no host ID fits.
+    own = [each for each in valid if _own_lines(each)] or valid
     all_dated = all(any(line.issued for line in each.features) for each in own)
     return max(own, key=rank, default=None)
+
+
+def _own_lines(file: LicenseFile) -> list[ServerLine]:
+    hostids = own_hostids(file)
+    return [each for each in file.servers if is_hostid_of(each.hostid, hostids)]
 
 
 def _fit(file: LicenseFile) -> tuple[bool, bool]:
@@ -53,8 +66,7 @@ def _fit(file: LicenseFile) -> tuple[bool, bool]:
     The second is that the line has this machine's host ID. For the host ID ``ANY``, the line's host
     name must be this machine's.
     """
-    hostids = own_hostids(file)
-    lines = [each for each in file.servers if is_hostid_of(each.hostid, hostids)]
+    lines = _own_lines(file)
     has_key = True
     with suppress(ConfigError):
         key = read_key(str(Path(file.path or "").with_name(KEY_FILE))).public.hex()
