@@ -66,6 +66,8 @@ ACTING = (
     "palclient.licenses.file.signing",
     "palclient.licenses.machine",
     "palclient.licenses.computer",
+    "palclient.licenses.server_host",
+    "palclient.licenses.replaced_license",
     # They apply the faults, which the other modules of their package describe.
     "fakeserver.faults.injector",
     "fakeserver.faults.connections",

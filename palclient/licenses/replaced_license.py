@@ -16,7 +16,8 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import read_key
 from palclient.licenses.judgment import judge_files
-from palclient.licenses.server_host import host_of, own_addresses, own_hostids
+from palclient.licenses.server_host import host_of, own_hostids
+from palclient.platforms.addresses import own_addresses
 
 KEY_FILE = "server.pem"
 

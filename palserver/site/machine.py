@@ -16,7 +16,8 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
-from palclient.licenses.server_host import family_of, host_of, is_own, own_addresses, own_hostids
+from palclient.licenses.server_host import host_of, own_hostids
+from palclient.platforms.addresses import family_of, is_own, own_addresses
 from palserver.licensing.license_check import WRONG_HOST
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.model.alerts import Alert
