@@ -46,8 +46,9 @@ def compose_lease(now: Situation) -> Page:
                 ),
                 default=now.cancel,
             )
-    # Not in the reminder of ``acquire``, which would then return a lease without a license.
-    if now.product.deactivate and now.kept_key and now.cancel is Action.CLOSE:
+    # A reminder has one thing to say, and ``acquire`` would return a lease without a license.
+    is_asked_for = now.cancel is Action.CLOSE and not now.is_reminder
+    if now.product.deactivate and now.kept_key and is_asked_for:
         return replace(page, offers=(*page.offers, Action.DEACTIVATE))
     return page
 
@@ -204,6 +205,8 @@ def _describe_future(now: Situation, standing: Standing) -> str:
         return ""
     if standing.kind is Kind.LOCAL:
         return translate("Renew it to go on using {feature}.", feature=name)
+    if now.offer_purchase() is Action.RENEW:
+        return translate("To go on afterwards, renew your license.")
     return translate("To go on afterwards, buy {feature}, or enter a license.", feature=name)
 
 
@@ -279,7 +282,12 @@ def _add_modules(page: Page, now: Situation) -> Page:
 
 def _tell_stalled_renewal(page: Page, now: Situation) -> Page:
     """Return the page of a subscription that has not renewed, with the cause and what to do."""
-    page = replace(page, icon="warning", text=now.explain_renewal() or page.text)
+    text = now.explain_renewal() or page.text
+    # In its days of grace a shop answers with the same last day, and gives no reason.
+    if now.renewal is Outcome.ACCEPTED:
+        cause = translate("Your supplier has not extended the license.")
+        text = f"{cause} {page.text}"
+    page = replace(page, icon="warning", text=text)
     # A payment does not help while the shop is away, and is needless if the site has seats.
     payment = None if now.is_renewal_stuck or now.site_has_feature else now.offer_payment()
     main = Action.RETRY if now.is_renewal_stuck else payment or now.cancel

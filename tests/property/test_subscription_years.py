@@ -42,6 +42,8 @@ class History:
         self.remind_days = chance.choice((7, 7, 3, 0))
         # The subscription is for the program, or for a module beside a permanent program.
         self.feature = chance.choice("FFG")
+        # Some programs take their module by ``checkout``, so that it has no window of its own.
+        self.acquired = "F" if seed % 2 == 0 else self.feature
         self.term_days = 30 if days > 100 else 10
         computer.product = computer.make_product(remind_days=self.remind_days)
         computer.shop = self._answer
@@ -156,7 +158,7 @@ class History:
         self._judge_warning()
         if self.has_windows:
             for _ in range(self.random.choice((1, 1, 2))):
-                computer.start(self.feature)
+                computer.start(self.acquired)
         while True:
             self._act()
             if not self.has_windows:
@@ -224,7 +226,7 @@ class History:
             return
         self.seen["paid"] += 1
         assert all(each.is_licensed for each in self.computer.programs), self._tell(now)
-        if not self.has_windows:
+        if not self.has_windows or self.acquired != self.feature:
             checkout(self.feature, **self.computer.local.arguments).checkin()
 
     def _judge_warning(self):

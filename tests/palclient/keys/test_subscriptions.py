@@ -292,6 +292,7 @@ def test_a_reminder_is_shown_when_a_slow_refusal_arrives(user):
     assert (program.is_licensed, user.reminders) == (True, [])
     user.settle()
     assert (program.window.page.text, len(user.reminders)) == (UNPAID.message, 1)
+    assert program.window.page.offers == (Action.RETRY, Action.ENTER_LICENSE)
 
 
 def test_no_reminder_is_shown_when_a_slow_renewal_arrives(user):
@@ -434,10 +435,19 @@ def test_the_page_of_an_unpaid_subscription_says_one_thing(user, days, is_refuse
         user.fail(UNPAID)
     user.move_clock(days * DAY)
     page = read_window(user)
-    assert page.text == (UNPAID.message if is_refused else "Renew it to go on using Sketch.")
+    in_grace = "Your supplier has not extended the license. Renew it to go on using Sketch."
+    assert page.text == (UNPAID.message if is_refused else in_grace)
     assert (page.icon, page.note, page.default) == ("warning", "", Action.RENEW)
     assert facts(page) == {"The program works until:": str(day(30 - days))}
     assert page.offers == (Action.RETRY, Action.ENTER_LICENSE, Action.DEACTIVATE)
+
+
+def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
+    user.local.write_trial("F", days=30, shipped=True)
+    user.fail(UNPAID)
+    user.move_clock(40 * DAY)
+    page = user.start().page
+    assert (page.text, page.default) == ("To go on afterwards, renew your license.", Action.RENEW)
 
 
 def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
