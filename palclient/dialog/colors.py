@@ -13,7 +13,8 @@ class Colors(Value):
 
     Attributes:
         surface: The background of the page.
-        band: The background of the row of buttons at the bottom, and of the box with contacts.
+        band: The background of the row of buttons at the bottom, and of the box that says whom to
+            contact.
         line: The line between the page and that row of buttons.
         edge: The border of a field or a button.
         muted: The text of labels and of the status.

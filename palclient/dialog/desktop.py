@@ -1,4 +1,4 @@
-"""Open a link and save the details for support, in the same way for Tk and Qt."""
+"""Open a link, and save the text of "Copy details" to a file, for both Tk and Qt."""
 
 from __future__ import annotations
 

@@ -117,7 +117,10 @@ def _cover(distance: float) -> float:
 
 
 def _measure(x: float, y: float, stroke: Stroke) -> float:
-    """Return the distance from a point to the edge of a stroke; it is negative inside."""
+    """Return the distance from a point to the edge of ``stroke``, a thick line with round ends.
+
+    The distance is negative if the point lies inside the line.
+    """
     left, top, right, bottom, radius = stroke
     across, down = right - left, bottom - top
     along = ((x - left) * across + (y - top) * down) / ((across**2 + down**2) or 1)
@@ -138,9 +141,9 @@ def _encode(rows: Sequence[bytes]) -> bytes:
 def shrink(pixels: bytes, width: int, size: int) -> bytes:
     """Reduce a picture to fit a square of ``size`` pixels, and return it as a PNG.
 
-    ``pixels`` has the rows of the picture, with three bytes for each pixel. Each new pixel is the
-    average of the old pixels that it covers. Tk can only leave out pixels, which makes a logo
-    jagged.
+    ``pixels`` has the rows of the picture, each ``width`` pixels long, with three bytes a pixel.
+    Each new pixel is the average of the old pixels that it covers. Tk's own scaling only drops
+    pixels, and would make a logo jagged.
     """
     height = len(pixels) // 3 // width
     factor = max(1, max(width, height) / size)
@@ -163,7 +166,10 @@ def shrink(pixels: bytes, width: int, size: int) -> bytes:
 
 
 def load_logo(path: str, decode: Callable[[bytes], bool]) -> bool:
-    """Pass a PNG file to a toolkit's ``decode``; return whether that worked, and warn if not."""
+    """Read the publisher's logo from a PNG file, and pass its bytes to a toolkit's ``decode``.
+
+    Returns True if the logo was decoded. Otherwise it gives a warning and returns False.
+    """
     try:
         with open(path, "rb") as file:
             start = file.read(len(PNG_START))

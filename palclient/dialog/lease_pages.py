@@ -81,7 +81,7 @@ def _name_last_day(label: str, day: date | None) -> Row:
 
 
 def _is_followed(now: Situation, standing: Standing) -> bool:
-    """Return whether the license file has a later license that takes over when the lease's ends."""
+    """Return whether the license file has another license for when the current license ends."""
     return now.seen.terms is not None and now.seen.terms.outlasts(standing.last_day)
 
 
@@ -111,23 +111,21 @@ def _list_terms(now: Situation, standing: Standing) -> tuple[Row, ...]:
 
 
 def _is_from_key(now: Situation, standing: Standing) -> bool:
-    """Return whether the lease runs on a time-limited local license from the stored license key.
-
-    The lease does not record where its license came from, so the end dates are compared. If the
-    key's license ends in March and the lease's in June, the lease has another license.
-    """
+    """Return whether the lease uses a time-limited local license that a license key has fetched."""
     if standing.kind is not Kind.LOCAL or standing.last_day is None:
         return False
+    # The lease does not record where its license came from, so the end dates are compared. If the
+    # key's license ends in March and the lease's in June, the lease has another license.
     return now.key_ends_at > datetime.combine(standing.last_day, time(), UTC).timestamp()
 
 
 def _renews_itself(now: Situation, standing: Standing) -> bool:
     """Return whether a page may tell the user that the license renews by itself.
 
-    The license must come from a license key, and have more than the product's ``remind_days`` left.
-    The shop must have accepted that key at the last renewal, or have been unreachable, since there
-    is still time to try again.
+    The license must come from a license key, and must not be about to end. The last attempt to
+    renew it must have succeeded, or have failed only because the shop was unreachable.
     """
+    # An unreachable shop is no trouble yet: until the last days there is time to try again.
     works = now.renewal in (Outcome.ACCEPTED, Outcome.UNREACHABLE)
     return works and _is_from_key(now, standing) and not _is_ending(now, standing)
 
@@ -140,10 +138,10 @@ def _promise_renewals(now: Situation, standing: Standing) -> str:
 
 
 def _choose_main(page: Page, now: Situation, purchase: Action | None, *, retries: bool) -> Page:
-    """Add the buttons for a user on a trial, and return the page.
+    """Return the page about a trial with its main button and its links added.
 
-    The main button is "Try again" if ``retries``, and otherwise ``purchase`` or the button that
-    closes the dialog.
+    The main button is "Try again" if ``retries`` is true. Otherwise it is ``purchase``, the button
+    that opens the shop. If ``purchase`` is None, it is the button that closes the dialog.
     """
     main = Action.RETRY if retries else purchase or now.cancel
     retry = Action.RETRY if now.servers and not now.may_buy else now.offer_renewal()
@@ -242,7 +240,11 @@ def _announce_end(name: str, days: int) -> str:
 
 
 def _list_modules(now: Situation) -> tuple[Row, ...]:
-    """Return a row with the last day of each module that is in trouble, but still works."""
+    """Return a row with the last day of each module whose license ends soon or failed to renew.
+
+    A module is a further feature that the user has activated with a license key. Modules whose
+    license has already ended get no row.
+    """
     return tuple(
         _name_last_day(translate("{feature} works until:", feature=each.feature), each.last_day)
         for each in now.seen.modules
@@ -251,10 +253,13 @@ def _list_modules(now: Situation) -> tuple[Row, ...]:
 
 
 def _add_modules(page: Page, now: Situation) -> Page:
-    """Return the page of a local license with what is wrong with the modules of the user's keys.
+    """Add warnings about the user's modules to the page about the program's local license.
 
-    The module that ends first gets the whole page if the program's license is permanent, or if the
-    window has opened to remind of the module. Otherwise the page stays about the program.
+    A module is a further feature that the user has activated with a license key. The warnings are
+    about modules whose license ends soon, has ended, or failed to renew.
+
+    If the program's own license is permanent, or the window has opened only to remind of a module,
+    the page is replaced by a page about the module that ends next.
     """
     assert now.standing is not None
     if not now.seen.modules:
@@ -281,7 +286,7 @@ def _add_modules(page: Page, now: Situation) -> Page:
 
 
 def _tell_stalled_renewal(page: Page, now: Situation) -> Page:
-    """Return the page of a subscription that has not renewed, with the cause and what to do."""
+    """Return ``page`` with the reason why a subscription has not renewed, and buttons that help."""
     text = now.explain_renewal() or page.text
     # In its days of grace a shop answers with the same last day, and gives no reason.
     if now.renewal is Outcome.ACCEPTED:

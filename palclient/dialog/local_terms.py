@@ -39,18 +39,22 @@ class LocalTerms(Value):
     last_day: date | None
 
     def outlasts(self, day: date | None) -> bool:
-        """Return whether the license file goes on after ``day``. False if ``day`` is None."""
+        """Return whether the license file still licenses the feature after ``day``.
+
+        The result is False if ``day`` is None, which stands for a license without an end.
+        """
         return day is not None and (self.last_day is None or self.last_day > day)
 
 
 def read_terms(
     path: str, feature: str, version: str, keys: tuple[bytes, ...], last_day: date | None
 ) -> LocalTerms:
-    """Return the licensee, and until when the file covers a feature. Blocks for reading it.
+    """Read from the license file ``path`` who owns a feature's license, and its last day. Blocks.
 
-    ``last_day`` is the end of the running license. If that is 31 March, and the file has another
-    line from 1 April to 30 June, the result has 30 June. A line from 2 April would leave a gap, and
-    does not count.
+    ``keys`` are the publisher's public keys. ``last_day`` is the last day of the license in use.
+    Licenses that follow it without a gap extend the result. For example, if ``last_day`` is 31
+    March, a license from 1 April to 30 June gives 30 June, but a license from 2 April does not
+    count.
     """
     licensee = ""
     with suppress(PalError):
@@ -90,7 +94,8 @@ class Gain(Value):
     Attributes:
         first_day: The first day on which the new license grants something that the file did not
             grant before; None if there is no such day.
-        damage: A text for the user on the damaged lines that were left out; empty if none was.
+        damage: A message for the user that names the new license's damaged lines, which were not
+            installed. It is empty if no line was damaged.
     """
 
     first_day: date | None
@@ -103,10 +108,10 @@ def judge_gain(old: LicenseFile, new: LicenseFile, feature: str) -> Gain:
 
 
 def _find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:
-    """Return the first day, from today, on which ``new`` gives this computer more than ``old``.
+    """Return the first day on which the license ``new`` gives this computer more than ``old``.
 
-    Returns None if it never does. A trial of ``feature`` in ``new`` does not count, since the file
-    does not show whether the user has used that trial up.
+    The day is today or later, or None if there is no such day. A trial of ``feature`` in ``new`` is
+    ignored, because the user may have used that trial up already.
     """
     today = read_today()
 
@@ -135,7 +140,10 @@ def _read_start(line: FeatureLine) -> date:
 
 
 def read_last_reminder(name: str) -> float:
-    """Return when this user was last reminded of the product ``name``; 0 for never."""
+    """Return when this user was last reminded that the license of the product ``name`` ends.
+
+    The time is in seconds since 1970. It is 0 if the user was never reminded.
+    """
     record = FirstAndLastUse(f"reminder of {name}")
     with suppress(ConfigError):
         record.read()
@@ -145,8 +153,8 @@ def read_last_reminder(name: str) -> float:
 def claim_reminder(name: str) -> bool:
     """Return whether the user may be reminded now that the license of the product ``name`` ends.
 
-    That is allowed once in 24 hours, so the time is stored on disk. If it cannot be stored, the
-    result is False, because the user would otherwise be reminded at every start.
+    One reminder is allowed in 24 hours. Before returning True, this stores the present time on
+    disk. If that write fails, it returns False, so that the user is not reminded at every start.
     """
     now, last = wall_clock.read_clock(), read_last_reminder(name)
     if abs(now - last) < DAY_S:

@@ -46,13 +46,14 @@ class View(Protocol):
         """Return the text on the clipboard, or an empty text."""
 
     def close(self) -> None:
-        """Destroy the window now, or the garbage collector might do it on the wrong thread."""
+        """Destroy the window now, so that the garbage collector cannot do it on another thread."""
 
 
 def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease | None:
     """Run the dialog until it ends; return the lease, or None if the user has given up.
 
-    The loop is ours and not the toolkit's, which would swallow exceptions such as that of Ctrl-C.
+    ``new_view`` creates the window. This function runs its own loop, because the main loop of Tk or
+    Qt would swallow exceptions such as the KeyboardInterrupt of Ctrl-C.
     """
     with acquisition:
         view = new_view()

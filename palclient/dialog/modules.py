@@ -1,7 +1,8 @@
-"""Find the modules whose license is about to end, or has ended, while the program's goes on.
+"""Find the modules whose license needs a warning, although the program's own license goes on.
 
-A module is a feature that a stored license key has brought, other than the feature of the window.
-The program takes it with ``checkout``, which has no window that could warn the user.
+A module is a further feature that the user has activated with a license key, beside the feature
+that the program passes to ``acquire``. The program gets a module with ``checkout``, which opens no
+window. So the program's license window has to warn of a module's end.
 """
 
 from __future__ import annotations
@@ -23,12 +24,13 @@ MENTIONED_DAYS = 90
 
 
 class Module(Value):
-    """A module of which the license window tells.
+    """A further feature, activated with a license key, that the license window warns about.
 
     Attributes:
-        kept: The stored license key that has brought the module.
+        kept: The stored license key with which the module was activated.
         days_left: The days until its license ends, rounded up; 0 once it has ended.
-        is_ending: Whether its license is in the product's last ``remind_days``.
+        is_ending: Whether its license is still valid, but ends within the product's
+            ``remind_days``.
     """
 
     feature: str
@@ -47,13 +49,15 @@ def find_modules(
     last_day: date | None,
     remind_days: int,
 ) -> tuple[Module, ...]:
-    """Return the modules that need the user, the earliest end first. Blocks for reading ``path``.
+    """Return the modules to warn the user about, sorted by the end of their licenses. Blocks.
 
-    ``keys`` has each key with its lines. ``last_day`` is the end of the license for ``feature``; a
-    module that lasts as long needs no warning of its own. A module is listed in its last
-    ``remind_days``. Beside a permanent license it is also listed if the shop has refused its key,
-    or if it has ended. Beside a subscription it is not, since the refusal of an evaluation key
-    would make a paid subscription look unpaid.
+    A module is any feature other than the program's own ``feature`` that a license key has
+    licensed. ``keys`` maps each stored license key to its lines in the license file ``path``.
+
+    ``last_day`` is the last day of the program's own license. A module is listed if it ends before
+    that day, and within ``remind_days`` from now. If ``last_day`` is None, the program's license is
+    permanent. A module is then also listed if it has ended lately, or if the shop has refused to
+    renew its license key.
     """
     now = wall_clock.read_clock()
     found: dict[str, Module] = {}
@@ -76,12 +80,18 @@ def find_modules(
 
 def _needs_user(module: Module, program_last_day: date | None) -> bool:
     if program_last_day is not None:
+        # A module that lasts as long as the program's license needs no warning of its own. A
+        # refused key is not reported either: the refusal of a module's evaluation key would make
+        # the program's paid subscription look unpaid.
         return module.is_ending and module.last_day < program_last_day
     return module.is_ending or not module.days_left or module.kept.outcome is Outcome.REFUSED
 
 
 def _is_last(module: Module, line: Line, path: str, publisher_keys: tuple[bytes, ...]) -> bool:
-    """Return whether the module ends with ``line``: no other key or mailed license outlasts it."""
+    """Return whether ``line`` is the last license that the file ``path`` has for a module.
+
+    The result is False if another license in the file keeps the module's feature working longer.
+    """
     wanted = (path, line.feature, line.version, publisher_keys)
     try:
         best = find_license(*wanted, only="bought")

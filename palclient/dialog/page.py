@@ -98,18 +98,19 @@ class Page(Value):
         icon: ``information``, ``success``, ``warning`` or ``error``.
         logo: The path of the publisher's PNG file.
         text: A sentence that says why the page is shown.
-        note: Why a better license is not in use, or another warning.
+        note: A warning, such as why the user's own local license is not in use.
         facts: Rows about the user's license, such as its last day.
         holders: The rows of a table with the headings ``columns``.
         problem: What is wrong with the user's last input.
         is_busy: Whether a progress bar moves above ``status``.
-        offers: Links to the other ways to a license.
+        offers: Links to other ways to get a license, such as "Enter a license".
         contacts: Rows in a box that say whom to ask and what to tell them, such as the computer ID.
         aids: The links at the bottom left.
         default: The main button, which Enter presses.
         cancel: The button that ends the dialog. Closing the window presses it.
         goes_back: Whether "Back" stands in the place of ``cancel``.
-        turn: Any value. When it changes, a view resets the field's text and the focus.
+        turn: A value that is only compared with the previous page's. When it differs, a view resets
+            the text of the input field and the keyboard focus.
     """
 
     state: State
@@ -172,9 +173,9 @@ class Page(Value):
     def keeps_focus(self, old: Page | None, focused: Action) -> bool:
         """Return whether the button ``focused`` keeps the focus when this page replaces ``old``.
 
-        It does if the user has moved the keyboard focus to that button. For example, a slow
-        server's answer may add a button to the page. If the focus then jumped, the user's next
-        keystroke would press the wrong button.
+        It does if the user has moved the keyboard focus to that button, and this page is only an
+        update of ``old`` that still has the button. If the focus jumped at such an update, the
+        user's next keystroke would press the wrong button.
         """
         has_moved = old is not None and old.turn == self.turn and focused is not old.default
         return has_moved and focused in self.buttons

@@ -250,7 +250,10 @@ class _Window:
         grid.addWidget(self._choice, 1, 0)
 
     def _make_box(self, kind: str, name: str = "part", *margins: int) -> Any:
-        """Return a QFrame with a layout of the class ``kind``; ``name`` is for the style sheet."""
+        """Return a new QFrame whose layout has the Qt class ``kind``, such as ``QVBoxLayout``.
+
+        ``name`` is the object name by which the style sheet selects the frame.
+        """
         box = self._widgets.QFrame()
         box.setObjectName(name)
         layout = getattr(self._widgets, kind)(box)
@@ -283,7 +286,10 @@ class _Window:
         return picture
 
     def _draw_icon(self, icon: str) -> None:
-        """Show the publisher's logo with a small icon, or else a large icon."""
+        """Show the icon named ``icon``, such as ``warning``, beside the page's heading.
+
+        If the publisher has a logo, the logo is shown, with the icon small in a corner.
+        """
         size, ratio = self._line * 7 // 2, self.dialog.devicePixelRatioF()
         has_logo = not self._logo.isNull()
         side = size // 2 if has_logo else size

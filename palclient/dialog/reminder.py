@@ -2,8 +2,10 @@
 
 Usually ``acquire`` shows the reminder itself. It cannot if the shop refuses a renewal only after
 the program has started, or if the program stays open for days. For these cases, a timer in the
-program's own event loop calls `Reminder.step`. The end of a module is always told in this way,
-since it is no reason to hold up the program's start.
+program's own event loop calls `Reminder.step`.
+
+That timer also shows all reminders about modules, which are further features that the user has
+activated with a license key. Such a reminder thus never delays the program's start.
 """
 
 from __future__ import annotations
@@ -72,7 +74,11 @@ class Reminder:
                 self._is_due = BackgroundCall(partial(self._claim, lease))
 
     def _claim(self, lease: Lease) -> bool:
-        """Return whether a reminder of the lease or of a module is due, and record it. Blocks."""
+        """Return whether to remind the user now that a license ends. Blocks.
+
+        That may be the license of ``lease``, or of another feature that a license key has
+        activated. If the result is True, the time of the reminder is stored on disk.
+        """
         if self._work.is_reminder_due(lease, self._product):
             return True
         return self._work.is_module_reminder_due(lease, self._product)

@@ -16,7 +16,7 @@ from palclient.runtime.threads import run
 
 
 def recall_arguments(lease: Lease) -> dict[str, Any]:
-    """Return the arguments of ``checkout`` that say where a lease looks for its license."""
+    """Return the arguments with which a lease was checked out, such as its servers and files."""
     origin: Origin = lease._record.origin
     sources = origin.sources
     arguments = {key: origin.settings.search[key] for key in ("servers", "ini", "app", "ini_names")}
@@ -53,7 +53,10 @@ def refresh(
 
 
 def name_servers(lease: Lease) -> str:
-    """Return the SERVERNAME of the servers that gave a lease its seat; empty if no longer set."""
+    """Return the SERVERNAME of the servers at which a lease holds its seat.
+
+    The result is empty if the client's settings now name no server.
+    """
     session = lease._session
     return str(session.config.servername) if session.has_servers else ""
 
@@ -64,6 +67,9 @@ def recall_denial(lease: Lease) -> PalError | None:
 
 
 def is_claimed(lease: Lease, *, is_idle: bool) -> bool:
-    """Return whether a lost lease will try by itself to get a seat again."""
+    """Return whether a lost lease will try by itself to get a seat again.
+
+    ``is_idle`` says that the lease gave its seat back because nobody used the program.
+    """
     record = lease._record
     return record.reacquire if is_idle else lease._session.leases.is_claimed(record)

@@ -39,9 +39,8 @@ class Finding(Value):
 def read_typed(text: str) -> TypedServers:
     """Parse what a user typed as the server: a SERVERNAME, an ``https:`` address or INI lines.
 
-    Raises:
-        ServerNameError: The text is none of these; it may have a suggestion.
-        ConfigError: It has an invalid access key.
+    Raises ServerNameError if the text is none of these. That error may suggest a corrected name.
+    Raises ConfigError if the INI lines have an invalid access key.
     """
     pattern = rf"(?is)\b(SERVERNAME|TLS|{INI_KEY})[ \t]*=[ \t]*((?:,[ \t]*|\S)*)"
     settings = {name.upper(): value for name, value in re.findall(pattern, tidy(text))}
@@ -62,14 +61,19 @@ def read_typed(text: str) -> TypedServers:
 
 
 def read_key(text: str) -> AccessKey | None:
-    """Read an access key, alone or as its line of an INI file. Raises ConfigError."""
+    """Parse an access key that a user has typed, either bare or as a whole line of an INI file.
+
+    Raises ConfigError if the access key is invalid.
+    """
     return parse_access_key(re.sub(rf"(?i)\A{INI_KEY}\s*=", "", tidy(text)), "the user's input")
 
 
 def examine(typed: TypedServers, find_config: Callable[[TypedServers], Config]) -> Finding:
-    """Find out whether the servers speak TLS, and are part of a triad. Blocks for some seconds.
+    """Ask the servers that the user has ``typed`` whether they speak TLS and belong to a triad.
 
-    Raises TlsNotOffered, and ConfigError if the other settings are invalid.
+    ``find_config`` returns the client's settings for those servers, such as the proxy. Blocks for
+    some seconds. Raises TlsNotOffered if TLS is required but the servers lack it, and ConfigError
+    if the settings are invalid.
     """
     config = find_config(replace(typed, tls=False))
 

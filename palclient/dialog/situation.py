@@ -39,16 +39,17 @@ class Situation(Value):
         draft: A text to put into the field for the server's name, such as a corrected name.
         standing: A snapshot of the lease; None until the dialog shows a lease.
         site_has_feature: Whether the servers have the feature; None if they have not answered.
-        kept_key: The license key, stored on this computer at its activation, that the page is
-            about; None if no key is stored.
+        kept_key: The stored license key that the page is about; None if this computer has stored no
+            license key.
         key_ends_at: When the license of ``kept_key`` ends, in seconds since 1970; 0 without one.
         is_key_for_feature: Whether ``kept_key`` has ever brought a license for the feature.
         is_asking_shop: Whether the dialog is waiting for the shop to renew ``kept_key``.
         is_deactivated: Whether the user has just taken the license off this computer.
         is_reminder: Whether the window has opened by itself in a running program.
         cancel: The button that ends the dialog.
-        task: The status text while the work for a button runs, such as "Asking your supplier".
-        notice: The status text after that work, such as "The ID is copied."
+        task: The status text while the action of a pressed button runs, such as "Asking your
+            supplier".
+        notice: The status text after that action, such as "The ID is copied."
         damage: A text that names the damaged lines of a license that the user has entered.
         address: The web or mail address that a button of this page has opened.
     """
@@ -83,7 +84,7 @@ class Situation(Value):
     def may_buy(self) -> bool:
         """Whether to offer a purchase: no server is set, or the server lacks the feature.
 
-        A user whose server has the feature, or has not answered, must not be led to buy it again.
+        It is False while the server has not answered, since the user's site may already own seats.
         """
         if isinstance(self.error, CheckoutDenied):
             return self.error.reason in _NOT_BOUGHT
@@ -103,17 +104,17 @@ class Situation(Value):
 
     @property
     def renewal(self) -> Outcome | None:
-        """How the last request to the shop for the stored license key ended.
+        """The outcome of the last attempt to renew the stored license key at the publisher's shop.
 
-        It is None if no key is stored, or if the product does not have ``renews=True``.
+        It is None if no license key is stored, or if the product does not have ``renews=True``.
         """
         return self.kept_key.outcome if self.kept_key and self.product.renews else None
 
     @property
     def is_renewal_stuck(self) -> bool:
-        """Whether the last renewal failed for a reason that a payment would not cure.
+        """Whether the last renewal of the license key failed in a way that paying would not fix.
 
-        The shop was unreachable, or it sent a license that cannot be used.
+        That is so if the shop was unreachable, or sent a license that cannot be used.
         """
         return self.renewal in (Outcome.UNREACHABLE, Outcome.UNUSABLE)
 
@@ -206,10 +207,11 @@ def take_license(page: Page, now: Situation, *others: Action | None) -> Page:
 
 
 def offer_site_server(page: Page, now: Situation) -> Page:
-    """Add the main button "Use this server" to a page if the administrator set another server.
+    """Add the main button "Use this server", which switches to the administrator's server.
 
-    That is the case if the server that the user once saved fails, and the administrator's INI file
-    names a different server. Otherwise the page is returned unchanged.
+    This is for a page that reports trouble with a server. The button is added only if the user has
+    saved that server in their own INI file, and the site's INI file names a different server.
+    Otherwise the page is returned unchanged.
     """
     if not now.seen.site_servers or now.servers != now.seen.servers:
         return page

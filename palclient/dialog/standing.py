@@ -34,7 +34,7 @@ _WEEKDAYS = (
 
 
 class Kind(Enum):
-    """What a lease runs on now, or that it has ended."""
+    """The source of a lease's license, such as a trial; or that the lease is lost or returned."""
 
     TRIAL = auto()
     LOCAL = auto()
@@ -77,7 +77,10 @@ class Standing(Value):
 
 
 def read_standing(lease: Lease, name: str) -> Standing:
-    """Return a snapshot of a lease; its texts call the product ``name``. Sends no request."""
+    """Return a snapshot of a lease for the license window. Sends no request.
+
+    ``name`` is the product's name, which is used in the snapshot's messages for the user.
+    """
     state, last_day = lease.state, lease.license_expires
     if state in (LeaseState.RETURNED, LeaseState.FOREIGN):
         return Standing(kind=Kind.RETURNED)
@@ -128,10 +131,12 @@ def list_loan_ends(
 ) -> tuple[datetime, ...]:
     """Return the times until which the user may choose to borrow a seat, the earliest first.
 
-    They are the ends of the days in local time, up to the server's limit ``limit_s`` and the
-    license's ``last_day``. On Monday at 10:00 with a limit of 48 hours, they are Monday 23:59,
-    Tuesday 23:59 and Wednesday 10:00. If the seat is borrowed already, only times after its end
-    ``until`` are listed.
+    The list has the end of each day in local time. It stops at the license's ``last_day``, or after
+    ``limit_s``, the longest loan that the server allows. For example, on Monday at 10:00 with a
+    limit of 48 hours, it has Monday 23:59, Tuesday 23:59 and Wednesday 10:00.
+
+    If the seat is already borrowed, ``until`` is the end of that loan, and only later times are
+    listed.
     """
     latest = now + timedelta(
         0, min(ASSUMED_LIMIT_S if limit_s is None else limit_s, LISTED_LIMIT_S)

@@ -95,10 +95,12 @@ class Acquisition:
     """The state of one license dialog, from its opening to its end.
 
     For ``acquire``, it tries to check out until there is a lease or the user gives up. For
-    ``show_license`` it is given a ``lease``, and each attempt refreshes that lease instead.
+    ``show_license`` it is given a running ``lease``, and calls that lease's refresh in place of a
+    checkout.
 
-    The end of its ``with`` block stops all attempts. A seat that it has checked out is then
-    returned, unless `take_lease` was called. An activation or a loan that is under way goes on.
+    Use it as a context manager. On exit it cancels a running checkout, and returns a seat that it
+    has checked out, unless `take_lease` was called. An activation or a borrowing that the user has
+    started is not cancelled.
     """
 
     def __init__(
@@ -171,7 +173,8 @@ class Acquisition:
     def may_remind(self) -> bool:
         """Whether the user may be reminded that the license ends.
 
-        It is False if the product's ``remind_days`` is 0, or the user has just entered a license.
+        It is False if the publisher has turned reminders off with ``remind_days=0``, or if the user
+        has just entered a license.
         """
         return self._may_remind
 
@@ -236,9 +239,11 @@ class Acquisition:
         return None if self.is_done or now < self._show_at else self._compose()
 
     def press(self, action: Action, text: str = "") -> str:
-        """Do what the user chose, and return what the view has to put on the clipboard, if any.
+        """Carry out the ``action`` of a button that the user has pressed.
 
-        ``text`` is the content of the field, the path of the chosen file, or the pasted text.
+        ``text`` is the content of the input field, the path of the chosen file, or the pasted text.
+        Returns the text that the view must put on the clipboard, which is empty except for a Copy
+        button.
         """
         if action is Action.BACK and self._shows_help:
             self._shows_help, self._notice, self._problem = False, "", ""
@@ -277,7 +282,7 @@ class Acquisition:
         self._start_again()
 
     def _step_aside(self, state: State) -> None:
-        """Stop asking for a seat, and go to a page on which the user enters something."""
+        """Stop asking for a seat, and show the page for ``state``, such as the server form."""
         self._stop()
         self._enter(state)
         self._can_go_back, self._offered = True, self._typed
@@ -337,9 +342,10 @@ class Acquisition:
     def _start_task(
         self, words: str, call: Callable[[], Result], take: Callable[[Result], None]
     ) -> None:
-        """Run ``call`` on another thread for a button that the user has pressed.
+        """Run the function ``call`` on another thread for a button that the user has pressed.
 
-        Meanwhile the page stays, and shows ``words`` as its status. ``take`` then gets the result.
+        Meanwhile the current page stays, and shows ``words`` as its status. When the function has
+        returned, ``take`` is called with its result.
         """
         self._task = words
         self._start("task", call, take)
@@ -480,7 +486,10 @@ class Acquisition:
                 self._problem = translate("The server has not accepted this key.")
 
     def _keep_present(self, error: PalError) -> None:
-        """Show why a lease could not change to another license. It keeps its present license."""
+        """Show why an attempt to switch a running lease to another license or server failed.
+
+        The lease keeps the license that it has.
+        """
         typed, unsaved = self._typed, self._work.save_error
         self._show_lease()
         if typed is not None and isinstance(error, SeatsTaken) and self._seen.can_save:
@@ -603,10 +612,10 @@ class Acquisition:
             self._start("renewal", partial(self._work.renew_due, self._lease), self._take_renewal)
 
     def _take_renewal(self, last_day: date | None) -> None:
-        """Check out again if the renewal of a license key has brought a new license.
+        """Try the checkout again if the renewal of a license key has brought a new license.
 
         ``last_day`` is the last day of the bought license after the renewal. Nothing happens if the
-        dialog has a lease, or while the user is entering a server or a license.
+        dialog already has a lease, or while the user is entering a server or a license.
         """
         is_typing = self._state in (State.SERVER, State.OWN_LICENSE) or bool(self._task)
         if self._lease is not None or is_typing:
@@ -616,7 +625,11 @@ class Acquisition:
         self._renewed_until = last_day
 
     def _read_keys_if_due(self) -> None:
-        """Start to read the stored license keys again, so that a page tells of the latest call."""
+        """Read the stored license keys from disk again, every few seconds and on another thread.
+
+        A renewal in the background stores its outcome with each license key. Reading them again
+        lets the open window show that outcome.
+        """
         now = wall_clock.read_clock()
         is_idle = self._calls.keys().isdisjoint(("task", "keys"))
         is_shown = self._standing is not None and self._kept_key is not None
@@ -625,7 +638,11 @@ class Acquisition:
             self._start("keys", partial(self._work.find_modules, self._lease), self._take_modules)
 
     def _take_modules(self, modules: tuple[Module, ...]) -> None:
-        """Store the modules, and leave the page of the purchase if a module has been renewed."""
+        """Store the latest list of ``modules``, the further features whose license needs a warning.
+
+        If a module has dropped off that list while the page for a purchase is shown, the user has
+        paid for it. The window then goes back to the page about the lease.
+        """
         troubled = {each.feature for each in self._seen.modules}
         self._seen = replace(self._seen, modules=modules)
         if self._state is State.PURCHASE and troubled - {each.feature for each in modules}:
@@ -708,7 +725,7 @@ class Acquisition:
         self._turn += 1
 
     def _watch(self) -> None:
-        """Update the page if the lease has changed by itself, as by a loss or a renewal."""
+        """Update the page if the lease has changed meanwhile, for example if it lost its seat."""
         assert self._lease is not None
         assert self._standing is not None
         old, new = self._standing, read_standing(self._lease, self._product.name)

@@ -48,8 +48,9 @@ class Look:
     def _add_box(self, kind: str, behind: str, states: dict[str, list[tuple[str, int]]]) -> str:
         """Create a ttk element that draws a rounded box on the color ``behind``; return its name.
 
-        ``states`` maps a widget state, such as ``"focus"``, to the layers for `draw_box`. Tk uses
-        the first state that applies, and otherwise the last entry.
+        ``kind`` becomes part of that name. ``states`` maps a widget state, such as ``"focus"``, to
+        the colors and insets of the box's border and filling. Tk draws the first entry whose state
+        the widget is in, and otherwise the last entry.
         """
         radius, images = 7 * self.pixel, []
         for number, (state, layers) in enumerate(states.items()):

@@ -422,8 +422,8 @@ class _Window:
     def _find_focus(self) -> tk.Misc:
         """Return the widget that gets the keyboard focus on a new page: the field or main button.
 
-        It is never Cancel, which a user who is still typing when the page appears would press by
-        accident.
+        It is never Cancel. A user who is still typing when the page appears could otherwise press
+        Cancel by accident.
         """
         assert self._page is not None
         if self._page.starts_in_field:

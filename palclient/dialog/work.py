@@ -88,7 +88,8 @@ class Surroundings(Value):
         is_id_weak: This computer has no stable ID, so ``computer_id`` may change.
         terms: What the license file says about the feature, if the running lease is local.
         refusal: Why the license file has no usable license, apart from trials, for the feature.
-        modules: The other features of the stored license keys that need the user's attention.
+        modules: The further features that the user has activated with license keys, if their
+            licenses end soon, have ended or failed to renew.
     """
 
     servers: str = ""
@@ -157,8 +158,9 @@ class Work:
     def check_out(self, typed: TypedServers | None, wait_s: float) -> Lease:
         """Check out, from the servers that the user has ``typed`` or else the configured servers.
 
-        Typed servers are saved in the user's settings once their answer shows that they know the
-        feature.
+        ``wait_s`` is how long to wait in the queue. The typed servers are saved in the user's INI
+        file if they grant a seat. They are also saved after a denial, unless its reason is that
+        they do not know the feature.
         """
         own = {"wait": wait_s, "on_event": self._hear}
         self.save_error = None
@@ -267,7 +269,10 @@ class Work:
     # --------------------------------------------------------------------- local licenses and loans
 
     def install_license(self, source: Path | str | bytes) -> Gain:
-        """Check a license, given as a path or a text, and add it to the file. Raises PalError."""
+        """Check a license, given as a path or a text, and add it to the program's license file.
+
+        Returns what the license adds to that file. Raises PalError.
+        """
         from palclient.client.local.install import install_for
 
         assert self.license_file is not None
@@ -288,7 +293,10 @@ class Work:
         return lease.borrow(for_s=max(1.0, (until - datetime.now(UTC)).total_seconds())).until
 
     def is_reminder_due(self, lease: Lease, product: Product) -> bool:
-        """Return whether to remind the user now that the license ends; if so, record that."""
+        """Return whether to remind the user now that the license of ``lease`` ends.
+
+        If the result is True, the time of the reminder is stored on disk.
+        """
         # The trial would otherwise hide from a buyer why the key has brought no license.
         if lease.is_trial and self._keyring is not None and self._keyring.has_lapsed():
             return claim_reminder(product.name)
@@ -306,7 +314,11 @@ class Work:
         return not (terms and terms.outlasts(last_day)) and claim_reminder(product.name)
 
     def is_module_reminder_due(self, lease: Lease, product: Product) -> bool:
-        """Return whether to remind the user now that a module ends; if so, record that."""
+        """Return whether to remind the user now that the license of a module ends.
+
+        A module is a further feature that the user has activated with a license key. If the result
+        is True, the time of the reminder is stored on disk.
+        """
         if not any(each.is_ending for each in self.find_modules(lease)):
             return False
         if self.renewer is not None and self.renewer.holds_back_reminder():
@@ -316,16 +328,18 @@ class Work:
         return is_ending and claim_reminder(product.name)
 
     def _has_missed(self, product: Product, last_days_at: float) -> bool:
-        """Return whether the user has missed an earlier reminder that the license ends.
+        """Return whether a reminder that the license ends was due in an earlier run, but not shown.
 
-        A reminder normally waits for the shop's answer, since a renewal would make it needless. But
-        a program may always exit before that answer, and its user would never be warned.
+        A reminder is put off until the shop has answered the request for a renewal. A program that
+        always exits before it can show the reminder would thus never warn its user.
 
-        A reminder counts as missed if the shop last answered after ``last_days_at``, when the
-        product's ``remind_days`` began, and none was shown from a day before that answer until now.
+        ``last_days_at`` is the time from which reminders are due, ``remind_days`` before the
+        license ends.
         """
         if (kept := self.kept_key) is None or kept.answered_at < last_days_at:
             return False
+        # The shop has answered since reminders became due. The reminder counts as missed if none
+        # was shown from a day before that answer until now.
         return read_last_reminder(product.name) < kept.answered_at - DAY_S
 
     def _read_terms(self, lease: Lease | None) -> LocalTerms | None:
@@ -340,19 +354,24 @@ class Work:
     def kept_key(self) -> KeptKey | None:
         """The stored license key that the dialog's pages are about; None if no key is stored.
 
-        It is the value that was last read from disk, so this never blocks.
+        This returns a cached value and does not read the disk, so it never blocks.
         """
         return next(iter(self._keyring.keys), None) if self._keyring else None
 
     @property
     def key_ends_at(self) -> float:
-        """When the stored license key's license ends, in seconds since 1970; 0 if none is valid."""
+        """When the license that the stored license key has fetched ends, in seconds since 1970.
+
+        It is 0 if no such license is valid now.
+        """
         return self._keyring.ends_at if self._keyring else 0.0
 
     def find_modules(self, lease: Lease | None) -> tuple[Module, ...]:
-        """Read the stored license keys again, and return their modules that need the user.
+        """Read the stored license keys again, and return the modules to warn the user about.
 
-        There are none unless the product renews and ``lease`` runs on a bought local license.
+        A module is a further feature that the user has activated with a license key. It needs a
+        warning if its license ends soon, has ended or failed to renew. The result is empty unless
+        the product has ``renews=True`` and ``lease`` uses a bought local license.
         """
         keyring = self._keyring
         if keyring is None or not (keys := keyring.read()) or not keyring.product.renews:
@@ -370,9 +389,9 @@ class Work:
         )
 
     def is_check_due(self, checked_at: float) -> bool:
-        """Return whether it is time to check again if a stored license key needs renewal.
+        """Return whether it is time to call `renew_due` again, which renews the license keys.
 
-        ``checked_at`` is the time of the last check, which `renew_due` makes.
+        ``checked_at`` is when it was last called, in seconds since 1970.
         """
         if self._keyring is None or not self._keyring.product.renews:
             return False
@@ -392,8 +411,8 @@ class Work:
     def note_purchase(self, pressed_at: float) -> None:
         """Store that the user opened the shop's page at the time ``pressed_at``.
 
-        The license keys are then renewed more often for a while, so that a payment is noticed
-        within a minute.
+        The user may be paying there. So for a while the shop is asked more often to renew the
+        stored license keys, and a payment is noticed within a minute.
         """
         if self._keyring is not None:
             self._keyring.note_purchase(pressed_at)
@@ -461,9 +480,11 @@ class Work:
         return attempt()
 
     def _ask_shop(self, lease: Lease | None = None) -> bool:
-        """Renew the stored license keys now; return whether there is then a bought license.
+        """Ask the shop now to renew the stored license keys.
 
-        With a ``lease``, the keys of the modules that its window warns of are renewed too.
+        Returns True if the shop was asked and the license file then has a bought license. If
+        ``lease`` is given, this also renews the license keys of the further features that
+        `find_modules` reports as ending or not renewed.
         """
         if (keyring := self._keyring) is None or not keyring.read() or not keyring.product.renews:
             return False
@@ -519,7 +540,11 @@ class Work:
         seen: Surroundings,
         lease: Lease | None,
     ) -> str:
-        """Return the text for "Copy details", in English and without any key. Does not block."""
+        """Return the text that the button "Copy details" copies for support. Does not block.
+
+        The text is in English, and names the program, its license, its servers and the ``errors``.
+        Access keys and license keys are hidden in it.
+        """
         holder = self._holder
         facts = {
             "Time": datetime.now().astimezone().isoformat(" ", "seconds"),
