@@ -64,12 +64,12 @@ class Served:
             ``etcd``.
         access_keys: The first 16 digits of the hash of each access key.
         servers: The hosts and ports of the SERVER lines, written as in SERVERNAME.
-        closed: The features that the options file gives to nobody, each with the cause.
+        closed: The features that the options file lets nobody use, each with the cause.
         licenses: The paths of the license files.
         left_out: The files that ``--license`` names but that are not served, each with the cause.
         shared: For each feature, how many seats to subtract from the sum of its lines, because
-            rival orders are not added up. Rival orders of 5 and 3 seats give 5 seats, so the value
-            is 3.
+            rival orders are not added up. For example, rival orders of 5 and 3 seats give 5 seats
+            instead of 8, so the value is 3.
         terms: Every keyword and value of every license line. None if the summary comes from a
             server older than 0.4.0.
         unserved: The features that the license names but of which the server serves no line, each
@@ -192,7 +192,8 @@ def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
 def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
     """Count the checkouts of each feature and version.
 
-    ``seats`` has one record for each checkout. Seats that only linger after a return do not count.
+    The caller passes in ``seats`` one record of the seat table for each checkout. A checkout that
+    was returned is not counted, even if its seat still lingers.
     """
     counts = Counter[tuple[str, str]]()
     holders: dict[tuple[str, str], list[str]] = {}
@@ -208,10 +209,10 @@ def count_held(seats: Iterable[SeatRecord]) -> list[Held]:
 
 
 def all_held(served: Served) -> list[Held]:
-    """Return a `Held` for each licensed feature and version, as if all of them were in use.
+    """Return a made-up checkout count (`Held`) for every licensed feature and version.
 
-    Given these in place of the real checkouts, `compare` reports the loss of any feature or
-    version, even if no program uses it at the moment.
+    `compare` reports a lost feature or version only if it is in use. Passing this list to `compare`
+    makes it report every such loss, as if everything were in use.
     """
     pools = served.pools.items()
     return list(dict.fromkeys(Held(name, line.version) for name, pool in pools for line in pool))
@@ -297,15 +298,17 @@ def _machine(served: Served, subject: str) -> tuple[str | None, ...]:
 
 
 def _describe_certificate(use: str, old: Certificate | None, new: Certificate) -> Iterator[str]:
-    """Yield sentences about a certificate that is new or has changed.
+    """Yield sentences that tell the administrator how the certificate ``new`` differs from ``old``.
 
-    Another issuer or a dropped name is pointed out, but is no reason to refuse the certificate: the
-    server cannot know which issuers its clients trust, or which names they use.
+    ``use`` is ``TLS`` for the certificate that clients see, or ``etcd``. For ``TLS``, the sentences
+    also point out a changed issuer, and host names that the certificate no longer covers.
     """
     if old is None or old.digest != new.digest:
         yield f"The {use} certificate is new, and lasts until {last_day(new.until_s)}."
     if old is None or use != "TLS":
         return
+    # Another issuer or a dropped name is no reason to refuse the certificate: the server cannot
+    # know which issuers its clients trust, or which names they use.
     if new.issuer != old.issuer:
         yield "It has another issuer: clients whose CAFILE or system lacks that cannot connect."
     if lost := [name for name in old.names if not new.is_for(name)]:
@@ -350,11 +353,10 @@ def _problems_for_holders(
 
 
 def _needs_other_key(old: Served, new: Served, feature: str) -> bool:
-    """Whether the ``new`` lines of a feature are signed with a publisher's key that is new.
+    """Whether a feature's ``new`` lines are signed with a publisher's key that ``old`` did not use.
 
-    Running programs that check signatures may not know that key, and would lose their seats. The
-    result is False if one of the ``old`` lines was unsigned: such programs could not get a seat
-    from the old lines either, so they have none to lose.
+    Running programs that check signatures may not know that key, and would lose their seats. If one
+    of the ``old`` lines was unsigned, no such program can have a seat now, and the result is False.
     """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
@@ -380,10 +382,11 @@ def _problems_for_all(old: Served, new: Served, wall_s: float) -> Iterator[str]:
 def _problems_of_certificate(
     use: str, old: Certificate | None, new: Certificate, wall_s: float, *, may_rename: bool
 ) -> Iterator[str]:
-    """Yield the reason why no connection would succeed once ``new`` replaces ``old``, if any.
+    """Yield the reason why no connection would succeed with the certificate ``new``, if any.
 
-    For example, the new certificate has expired. ``use`` is ``TLS`` or ``etcd``. With
-    ``may_rename``, it is no problem if the two certificates have no host name in common.
+    For example, it has expired, or it has no host name in common with the ``old`` certificate. If
+    ``may_rename`` is true, the host names are not compared. ``use`` is ``TLS`` for the certificate
+    that clients see, or ``etcd``.
     """
     if old is None or old.digest == new.digest:
         return

@@ -1,7 +1,7 @@
 """The license text that a server sends to clients that check signatures. No I/O.
 
-Anybody may ask for it, so it has only what a client checks: no comments, no paths, and none of the
-keywords in lower case, in which administrators keep their notes.
+Anybody may ask the server for this text, so it has only what a client needs for the check. It omits
+comments, paths, and lower-case keywords, which administrators use for private notes.
 """
 
 from __future__ import annotations
@@ -44,23 +44,19 @@ def _without_notes(record: Record, line: FeatureLine | PackageLine) -> list[Toke
 
 
 def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
-    """Return the PACKAGE lines that a feature line enables, in the order to send them to clients.
+    """Return the PACKAGE lines to send to clients, with the most useful lines first.
 
-    The order matters when several PACKAGE lines have the same name and version. A client up to
-    release 0.3.0 reads only the first of them, and refuses a component that this line lacks. Such a
-    client may rely on the components of the line that comes first in the license files, since an
-    old server sent it that line.
-
-    So the lines are sorted by these criteria:
-
-    1. The license that enables the line has not ended.
-    2. The line has more of the components on which an old client may rely.
-    3. The line has more components in all.
+    A PACKAGE line is sent only if a feature line licenses its package. The order matters because a
+    client up to release 0.3.0 reads only the first PACKAGE line of each name and version.
     """
     enabled = [(line, package) for line, package, _ in enabled_packages(served)]
     valid = {package.line for line, package in enabled if not line.is_expired(today)}
     first_in_files = {_identify(package): package for package in reversed(served.packages)}
 
+    # An old client refuses a component that the first line lacks. An old server sent it the line
+    # that comes first in the license files, so the client may rely on that line's components. Hence
+    # the order: lines whose license has not ended, then lines with more of those components, then
+    # lines with more components in all.
     def rank(package: PackageLine) -> tuple[bool, int, int, int]:
         own = _factors(package)
         earlier = _factors(first_in_files[_identify(package)])

@@ -1,8 +1,8 @@
-"""Find the coming days on which a server will serve other lines of its license files. No I/O.
+"""Find the future days on which a server will switch to other lines of its license files. No I/O.
 
-With several files, the date decides which FEATURE lines count: a renewal replaces the old order
-when it starts. So a server must choose its lines again on such a day. It must also not warn that a
-license ends if a renewal follows.
+With several license files, the date decides which FEATURE lines are served. For example, a renewal
+replaces the old license on its start date. The server needs these days to switch on time, and to
+leave out the warning about an ending license if a renewal follows.
 """
 
 from __future__ import annotations
@@ -45,9 +45,10 @@ class ComingLines:
 def find_coming_lines(
     sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
 ) -> ComingLines:
-    """Return how the served lines will change within ``notice_s`` seconds after ``wall_s``.
+    """Return how the served license lines will change soon, for example when a renewal starts.
 
-    ``served`` has the lines that the files of ``sources`` serve at ``wall_s``.
+    ``wall_s`` is the present time, and ``notice_s`` is how many seconds to look ahead. ``sources``
+    has all lines of the license files, and ``served`` has the lines that are served now.
     """
     joined = sources.joined
     if not depends_on_day(joined):

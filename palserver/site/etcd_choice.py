@@ -26,13 +26,13 @@ SEATS_FILE = "triad.db"
 
 
 def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
-    """Return the settings, with ``with_etcd`` turned on if a triad names no external etcd.
+    """Return the settings, with ``with_etcd`` turned on if the server must run its own etcd member.
 
-    ``with_etcd`` makes the server run its own etcd member. ``read`` is the license.
+    That is so if the license ``read`` is for a triad, and the settings name no external etcd.
 
     Raises ConfigError if the settings for etcd contradict each other or the number of SERVER lines.
-    It also raises when the state folder was last used with an external etcd and ``--etcd`` is now
-    missing, since that setting was probably deleted by mistake.
+    It also raises if this server last used an external etcd and ``--etcd`` is now missing, since
+    that setting was probably deleted by mistake.
     """
     if not read.is_triad:
         if settings.uses_etcd:

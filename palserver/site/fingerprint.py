@@ -14,8 +14,8 @@ from palserver.site.loaded_files import Files
 def fingerprint(*known: Files) -> object:
     """Return a value that changes when one of a server's files is edited, added or removed.
 
-    The value is made of the files' paths, sizes and times. It covers each file and license folder
-    that one of the ``known`` sets of files refers to. Blocks, but reads no file's content.
+    Each argument is a result of `read_files`, and names the files and license folders to watch. The
+    value is made of their paths, sizes and times. Blocks, but reads no file's content.
     """
     paths = {str(path) for files in known for path in (*files.paths, *files.settings.paths())}
     licenses = {path for files in known for path in files.settings.licenses}

@@ -2,11 +2,12 @@
 
 `server_memory` says which servers are former ones. Example: lic1 has served in a triad with lic2
 and lic3, and starts with a license for one server. While lic2 answers as master, lic1 *holds back*:
-it grants nothing. When lic2 is stopped, lic3 answers that it has no quorum, and lic1 begins. If
-lic2 comes back later, lic1 holds back again.
+it grants nothing. When lic2 is stopped, lic3 answers that it has no quorum, and lic1 begins to
+grant seats. If lic2 comes back later, lic1 holds back again.
 
-Two servers never wait for each other for ever. A server that holds back does not answer as master,
-and only a master holds up another server for longer than a failover takes.
+Two servers cannot hold back for each other for ever. A server that holds back does not report
+itself as master, and the wait for former servers without a master ends after about one failover
+time.
 """
 
 from __future__ import annotations
@@ -67,10 +68,11 @@ class Others(NamedTuple):
     Attributes:
         serving: The servers that grant the same seats as this server would, or follow a master that
             does. This server must hold back for them.
-        starting: The servers that have no master, but may have one in a moment. A starting server
-            waits a short time for them.
-        idle: The servers that are licensed for the same seats, but cannot grant them beside this
-            server. An example is the last running server of a triad, which has no quorum.
+        starting: The servers that have no master, but may have one in a moment. When this server
+            starts, it waits a short time for them.
+        idle: The servers that are licensed for the same seats, but for which this server need not
+            hold back. An example is the last running server of a triad, which has no quorum and so
+            grants nothing.
         returned: The answers that came from this server itself, or from a server of its present
             triad. These are not former servers after all, and need not be asked again.
     """
@@ -153,7 +155,11 @@ def _serves(own: Status, other: Status, running: Sequence[Status]) -> bool:
 
 
 def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
-    """Whether a former server that knows no master may have one in a few seconds."""
+    """Whether the former server ``other``, which has no master now, may soon have one.
+
+    ``own`` is this server's status. ``running`` has the statuses of all former servers that run and
+    are licensed for the same seats.
+    """
     if len(other.triad) == 1:
         # Two single servers that start at the same time would each find the other not serving.
         return own.node in other.gives_way_to and _goes_first(other, own)

@@ -27,8 +27,8 @@ class Use(NamedTuple):
         held: The checkouts of each feature and version.
         has_plain_clients: Whether a server with TLS also has clients that connect without TLS, as
             ``--allow-plain`` permits.
-        recent_triad: The names of the triad in which this server has lately served, written as in
-            SERVERNAME. Clients still know them if the server has since got a license for one.
+        recent_triad: The SERVERNAME of the triad in which this server has lately served. If the
+            server has since become a single server, clients may still have that SERVERNAME.
     """
 
     held: Sequence[Held] = ()
@@ -96,7 +96,10 @@ def explain_hold(servers: Sequence[Status]) -> str:
 
 
 def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
-    """Warn of a server that can become master under a name that running programs do not know."""
+    """Warn if the new license gives the primary or secondary a name that clients do not know.
+
+    Running programs would lose their seats as soon as that server is master.
+    """
     old = before.servers.split(",")
     new = after.servers.split(",")
     known = [*old, *use.recent_triad.split(",")] if len(old) == 1 and use.recent_triad else old
@@ -119,7 +122,7 @@ def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
 
 
 def _new_transport(before: Served, after: Served, use: Use) -> Iterator[str]:
-    """Warn if the clients with TLS, or the clients without it, can no longer connect."""
+    """Warn if turning TLS on or off, or dropping ``--allow-plain``, locks some clients out."""
     had_tls = "TLS" in before.certificates
     has_tls = "TLS" in after.certificates
     if had_tls and not has_tls:

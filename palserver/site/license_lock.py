@@ -62,9 +62,10 @@ class LicenseLock:
         return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
 
     def _hold(self, wanted: dict[str, str]) -> None:
-        """Hold exactly the ``wanted`` locks. It maps each lock's name to the feature it protects.
+        """Take the ``wanted`` locks, and then release all other locks of this object.
 
-        New locks are taken before old ones are released, so that no other server starts in between.
+        ``wanted`` maps the name of each lock to the feature that it protects. New locks are taken
+        before old ones are released, so that no other server starts in between.
         """
         with ExitStack() as undo:
             for name, feature in wanted.items():
@@ -85,10 +86,11 @@ class LicenseLock:
 
 
 def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
-    """Return whether a server on this machine has the locks of this license. Blocks.
+    """Return whether a server on this machine holds the locks for this license's features. Blocks.
 
-    On Linux this reads the system's list of locks. Elsewhere it must take the locks for a moment to
-    find out, so a server that starts in that moment may be refused.
+    On Linux this only reads the system's list of locks. On other systems it tries to take the locks
+    and releases them at once. A server that starts in just that moment may find them taken, and
+    fail to start.
     """
 
     def look(name: str, feature: str) -> Callable[[], None]:
@@ -109,8 +111,9 @@ def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
 def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:
     """Return the name of each lock that a server needs, with the feature that it protects.
 
-    When the license names one machine on several SERVER lines, several servers may run there. Each
-    then passes another ``slot``, and so gets other lock names.
+    ``slot`` is a value that goes into every name. A license that names one machine on several
+    SERVER lines allows several servers there. Each of them passes a different ``slot``, so that
+    their locks do not collide.
     """
     names = {}
     for line in license_file.features:

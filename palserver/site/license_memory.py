@@ -27,10 +27,11 @@ def note_served(folder: Path, paths: Collection[str]) -> None:
 
 
 def find_served(settings: Settings) -> list[Path]:
-    """Return the license files that were last in force, without files that were added since.
+    """Return the paths of the license files that the server last served, from ``licenses.json``.
 
-    The list is empty if one of those files is gone from its folder, or if ``--license`` now names
-    other files. Raises ConfigError.
+    Files that were put into a license folder since then are thus left out. The list is empty if a
+    remembered file is gone from its folder, or if ``--license`` now names other files. Raises
+    ConfigError.
     """
     served = read_served(settings.state_dir)
     found = []

@@ -27,10 +27,10 @@ ERRORS_SHOWN = 10
 
 
 class OtherServers(LicenseFileError):
-    """The license files are for different servers. The advice names the files to take away.
+    """Raised when a server's license files have different SERVER lines, and cannot be joined.
 
-    Attributes:
-        kept: The SERVER lines of the files that stay.
+    The error's ``advice`` tells the administrator which files to remove. ``kept`` has the SERVER
+    lines of the files that would remain.
     """
 
     kept: Sequence[ServerLine] = ()
@@ -63,14 +63,15 @@ class Sources:
     def choose_as_0_3(self, wall_s: float) -> LicenseFile:
         """Return the lines of these files that release 0.3.0 would serve at ``wall_s``.
 
-        The servers of a triad compare hashes of these lines. During an upgrade, an old and a new
-        server with the same files thus get the same hash.
+        The servers of a triad compare hashes of their license lines, to notice if their licenses
+        differ. Every release hashes the lines as 0.3.0 chose them, so that an old and a new server
+        with the same files agree during an upgrade.
         """
         return choose_as_0_3(self.joined, utc_day(wall_s), has_main=self.main is not None)
 
     @property
     def joined(self) -> LicenseFile:
-        """All lines of the license files, whether they count at present or not."""
+        """All lines of the license files as one license, even lines that are not served now."""
         return join_licenses(self.licenses, self.main)
 
 
@@ -82,21 +83,21 @@ def utc_day(wall_s: float) -> date:
 def read_sources(
     settings: Settings, wall_s: float, only: Sequence[Path] = ()
 ) -> tuple[Sources, Judgment]:
-    """Read the license files and the options file, and say what they serve at ``wall_s``.
+    """Read the license files and the options file. Blocks. Raises ConfigError.
 
-    If ``only`` has paths, these license files are read in place of those in the settings. Blocks.
-    Raises ConfigError.
+    Returns the files' content, and a `Judgment` with the license lines to serve at ``wall_s``. If
+    ``only`` has paths, these license files are read in place of those in the settings.
 
-    When ``--license`` is given several times and the last one alone is a license for this machine,
-    an error in an earlier one does not raise. That file is skipped, and listed in
-    `Sources.left_out`. Release 0.2.0 read only the last ``--license``, so a server that started
-    with it must still start.
+    With several ``--license`` flags, a faulty earlier file is skipped if the last flag alone names
+    a license for this machine. The skipped file is listed in `Sources.left_out`.
     """
     paths = settings.licenses
     read = partial(_read, settings=settings, wall_s=wall_s)
     try:
         return read(paths, only=only)
     except ConfigError:
+        # Release 0.2.0 read only the last --license. A server that started with that release must
+        # still start, even if an earlier --license names a faulty file.
         if only or len(paths) == 1 or not _last_serves_alone(settings, wall_s):
             raise
     kept = {path for path in paths if path == paths[-1] or _has_licenses(path)}

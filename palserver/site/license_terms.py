@@ -69,9 +69,9 @@ def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Li
 def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -> Iterator[str]:
     """Yield a sentence for each changed license line of a ``subject``, such as a feature.
 
-    Each new line is compared with the most similar line that is gone, or with the most similar line
-    that stays if none is gone. For example: "F: the new line lacks BORROW=48." The keywords in
-    ``told`` are left out, since the caller has reported them.
+    For example: "F: the new line lacks BORROW=48." Each line that only ``new`` has is compared with
+    the most similar line in ``old``, preferably with a line that was removed. ``told`` has the
+    keywords to leave out, because the caller has already reported their change.
     """
     before, after = old.get(subject, ()), new.get(subject, ())
     added = [line for line in after if line not in before]

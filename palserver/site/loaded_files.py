@@ -89,9 +89,9 @@ class Files:
             compare hashes of these, so that old and new servers agree during an upgrade.
         sources: The license files and the options file, each as it was read.
         coming_lines: The coming days on which the served lines change, as when a renewal starts.
-        closed: The features that the options file gives to nobody, with the cause.
-        one_family: The numbers of the options file's lines that name only IPv4 addresses, and of
-            those that name only IPv6 addresses.
+        closed: The features that the options file lets nobody use, each with the cause.
+        one_family: For IPv4 and for IPv6, the line numbers of the options file's rules that name
+            only addresses of that kind.
         server: This server's SERVER line. ``role`` says whether it is the first, second or third.
         lines: The served lines of each feature.
         key_path: The file with the private key with which the server signs its answers.
@@ -141,7 +141,7 @@ class Files:
 
     @property
     def license_paths(self) -> list[str]:
-        """The paths of the license files. The file whose SERVER lines count comes first."""
+        """The paths of the license files, beginning with the file whose SERVER lines are used."""
         return [str(path) for _, path in self.license.parts] or [str(self.license.path)]
 
     @property
@@ -178,8 +178,8 @@ class Files:
     def has_lines_of(self, other: Files) -> bool:
         """Whether these files and ``other`` give the same license lines to serve.
 
-        If so, the server need not be reconfigured. The license text for clients must be equal too,
-        and so must the lines that the servers of a triad compare with each other.
+        This compares the served lines, the license text that is sent to clients, and the lines from
+        which the servers of a triad compute their license hash.
         """
         return self is other or (
             self.license.text == other.license.text
@@ -189,9 +189,9 @@ class Files:
         )
 
     def at(self, wall_s: float) -> Files:
-        """Return these files with the license lines that are served at ``wall_s``.
+        """Return these files with the license lines that are served at the time ``wall_s``.
 
-        The lines differ if a renewal has started since, for example. No file is read again.
+        For example, a renewal may have started since the files were read. No file is read again.
         """
         if self.coming_lines.from_s <= wall_s < self.coming_lines.until_s:
             return self
@@ -223,19 +223,21 @@ def _choose(sources: Sources, judgment: Judgment, wall_s: float, notice_s: float
 
 
 def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
-    """Read and check all files. Blocks. Raises ConfigError with the cause and the remedy.
+    """Read and check a server's license, options, key and certificate files. Blocks.
 
-    For a reread, ``running`` is the server's present SERVER line, so that it is chosen again.
+    For a reread, ``running`` is the SERVER line that the server uses now. The server then keeps the
+    line with the same host and port.
 
-    When somebody has added a broken file to a license folder, the server must still be able to
-    start. So if the files that were last in force can still be read, they are returned, with the
-    error in `Files.refusal`.
+    Raises ConfigError if a file cannot be used, with one exception. If the faulty file was newly
+    added to a license folder, the files that were last served are returned, with the error in
+    `Files.refusal`.
     """
     try:
         with fitting_errors(settings):
             return _read_files(settings, running)
     except ConfigError as error:
         with suppress(ConfigError):
+            # A broken file that somebody adds to a license folder must not prevent a start.
             if served := find_served(settings):
                 files = _read_files(settings, running, served)
                 if isinstance(error, OtherServers):
@@ -245,7 +247,11 @@ def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
 
 
 def _name_next_step(files: Files, servers: Sequence[ServerLine]) -> str:
-    """Say how a server that runs with ``files`` puts a license with these SERVER lines in force."""
+    """Return advice on how to switch to a new license: by a reread, or by a restart.
+
+    ``files`` are the files that the server runs with, and ``servers`` are the SERVER lines of the
+    new license.
+    """
     has_same_place = place_of(files.server) in map(place_of, servers)
     if has_same_place and len(servers) == len(files.license.servers):
         return "run `palserver reread`"
@@ -331,20 +337,20 @@ def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
 
 
 def with_defaults(settings: Settings, files: Files) -> Settings:
-    """Return the settings with the defaults that follow from the files filled in. Blocks.
+    """Return the settings, with the values filled in that depend on the server's ``files``. Blocks.
 
-    If the server's private key was found as ``server.pem`` beside the license, its path becomes the
-    setting ``server_key``, so that a reread keeps using it.
-
-    When the server's host name resolves only to a loopback address, as on Debian, other computers
-    cannot reach it. If ``listen`` is not set, it then becomes ``0.0.0.0``. That is done only if
-    ``server.pem`` was found beside the license, or if the server runs its own etcd member. Any
-    other server may have been set up with an older release, and must not become reachable by an
-    upgrade.
+    ``server_key`` becomes the path of the server's private key, which may have been found beside
+    the license. ``with_etcd`` is copied from the settings in ``files``. An unset ``listen`` may
+    become ``0.0.0.0``, if the server's host name resolves only to a loopback address that other
+    computers cannot reach.
     """
     with_etcd = files.settings.with_etcd
+    # Listen on all addresses only if server.pem was found beside the license, or if the server runs
+    # its own etcd member. Any other server may have been set up with an older release, and must not
+    # become reachable by an upgrade.
     is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
     listen = widen(files.server) if is_widened else settings.listen
+    # A key that was found beside the license becomes a setting, so that a reread keeps using it.
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
 
@@ -374,7 +380,8 @@ def _list_remarks(judgment: Judgment) -> Iterator[str]:
 def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) -> Iterator[str]:
     """Yield a warning for each reason why programs that check signatures would get no seat.
 
-    Only a license with a KEY on its SERVER line is meant for such programs; others get no warning.
+    ``read`` is the license, and ``key_path`` is the file with the server's private key. Nothing is
+    yielded if the SERVER line has no KEY, since such a license is not meant for these programs.
     """
     if not server.key:
         return
@@ -399,8 +406,8 @@ def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) ->
 def _check_names(tls: Certificate | None, server: ServerLine, settings: Settings) -> Iterator[str]:
     """Yield a warning if the TLS certificate is for none of this server's names.
 
-    It may have been copied from another server. On a standby, clients would otherwise show that
-    mistake only after a failover.
+    That happens when the certificate was copied from another server. Without the warning, the
+    mistake on a standby could go unnoticed until a failover sends the clients there.
     """
     host = host_of(server)
     if tls and not any(map(tls.is_for, (host, *settings.alias))):

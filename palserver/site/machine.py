@@ -138,9 +138,11 @@ def _advise_host(wanted: str | None) -> str:
 
 
 def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[str]) -> list[Alert]:
-    """Warn if the server listens only on loopback addresses, although its host is a real name.
+    """Warn if the server's host name resolves only to loopback, which other computers cannot reach.
 
-    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach.
+    For example, Debian resolves a machine's own name to 127.0.1.1. ``wanted`` is the value of
+    ``--listen``, and ``addresses`` are the addresses to listen on. A host such as ``localhost``
+    gets no warning, since the administrator then wants loopback.
     """
     host, _ = find_place(server, wanted)
     is_meant = is_loopback(host) or host.rstrip(".").rpartition(".")[2] == "localhost"
@@ -187,11 +189,13 @@ def listen(server: ServerLine, wanted: str | None) -> list[socket.socket]:
 
 
 def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
-    """Test whether the server could listen after a restart, and return warnings about that.
+    """Test whether the server could listen after a restart with a new license or new settings.
 
-    This is for a new license or new settings, which may name another host or port. ``wanted`` is
-    the value of ``--listen``. The port is tried unless it is ``own_port``, which the running server
-    still has. Raises ConfigError if the server could not listen.
+    ``server`` is the new SERVER line, and ``wanted`` is the new value of ``--listen``. The new port
+    is opened for a moment, unless it is ``own_port``, on which the running server listens.
+
+    Raises ConfigError if the server could not listen. Returns a warning if it would listen only on
+    loopback by mistake.
     """
     _, port = find_place(server, wanted)
     if port not in {None, own_port}:

@@ -16,9 +16,9 @@ VERSION = 1
 
 
 class OptionsMemory:
-    """The name of the options file that was in force, kept in the state folder. Calls block.
+    """Remembers in the state folder which options file the server last used. Its methods block.
 
-    Without it, a server that starts after the file has vanished could not know that it had rules.
+    With that name, the server can warn after a restart that its options file has vanished.
     """
 
     def __init__(self, folder: Path) -> None:

@@ -19,7 +19,7 @@ Read = Callable[[Settings, ServerLine], Files]
 
 
 class Plan(NamedTuple):
-    """What a reread would make of the files on disk, and what a restart would make of them.
+    """The files and settings that a server would run with after a reread, and after a restart.
 
     The two differ if a setting was changed that a running server cannot apply, such as ``listen``.
 

@@ -47,11 +47,11 @@ class Earlier(NamedTuple):
 
 
 class ServedMemory:
-    """Reads and writes ``served.json`` in a state folder. Calls block.
+    """Reads and writes ``served.json``, the summary of the files that a server last served. Blocks.
 
     Attributes:
-        last: A summary of the files that the server last served. None in a new state folder, or in
-            one that release 0.5.0 has written.
+        last: A summary of the files that the server last served. None if ``served.json`` is damaged
+            or missing, as in a new state folder or after an upgrade from release 0.5.0.
         unconfirmed: Summaries of still earlier files. When a server starts with changed files that
             take seats away, it warns, and keeps the summary from before that change here. So the
             warning outlasts a restart, until the files are corrected or ``reread --force`` confirms
@@ -74,10 +74,10 @@ class ServedMemory:
             self._stored = json.dumps(stored)
 
     def recent_triad(self, wall_s: float) -> str:
-        """Return the names of the triad in which this folder has last served; empty if none.
+        """Return the SERVERNAME of the triad in which this server last served; empty if none.
 
-        After a day as a single server the result is empty too, since the clients may by then have
-        been redirected to that one server.
+        The result is also empty once the server has run as a single server for a day. By then its
+        clients are assumed to have been redirected from the triad's names.
         """
         if self.last and _is_triad(self.last.served):
             return self.last.served.servers
@@ -105,11 +105,11 @@ class ServedMemory:
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
     def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
-        """Write to ``served.json`` what the server now serves, and how clients ``use`` it.
+        """Write to ``served.json`` a summary of the ``served`` files, and of their present ``use``.
 
-        ``change`` sums up the files that were just replaced, if any. When the replacement has
-        caused a warning, for example about lost seats, that summary is stored too, so that the
-        warning outlasts a restart. A failed write is ignored.
+        If the server's files were just replaced, ``change`` is a summary of the old files. That
+        summary is stored too if the replacement causes a warning, for example about lost seats. The
+        warning can then be repeated after a restart. A failed write is ignored.
         """
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
@@ -131,10 +131,10 @@ class ServedMemory:
                 self._stored = text
 
     def _with(self, change: Earlier | None, served: Served, wall_s: float) -> list[Earlier]:
-        """Return the summaries of earlier files with which the ``served`` files are compared.
+        """Return the summaries of earlier files to compare with the ``served`` files, for warnings.
 
-        These are the earlier files that still cause a warning, and the files just replaced
-        (``change``).
+        The list has the stored summaries that caused a warning before. It ends with ``change``, the
+        summary of the files that were just replaced, unless that is None.
         """
         if change is None:
             return self.unconfirmed

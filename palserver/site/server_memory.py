@@ -1,8 +1,9 @@
-"""``servers.json``: the servers with which a state folder has served, also under earlier licenses.
+"""``servers.json``: the present and former servers that a server remembers in its state folder.
 
-A *former server* is one that an earlier license named and the present one does not: the two
-partners after a step from three servers to one, a replaced machine, or the machine from which the
-state folder was copied. It may still serve the same seats; see `former_servers`.
+A *former server* is one that an earlier license named and the present one does not. For example,
+when a triad is reduced to a single server, the other two become former servers. So does a machine
+that was replaced, or from which the state folder was copied. A former server may still grant the
+same seats; `former_servers` decides what to do then.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Line(NamedTuple):
 
     @classmethod
     def of(cls, server: ServerLine) -> Line:
-        """Return the address and the machine of a SERVER line."""
+        """Return the ``port@host`` of a SERVER line, together with its host ID and public key."""
         words = [*sorted(map(normalize_hostid, server.hostid.split())), server.key or ""]
         address = named((host_of(server).lower(), server.port or 0))
         return cls(address, " ".join(word for word in words if word not in {"", "any"}))
@@ -53,19 +54,18 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerMemory:
-    """What a server remembers about its present partners and its former servers.
+    """What a server remembers about the servers of its present license, and its former servers.
 
-    With this, it knows which servers to ask whether they still grant the same seats. The fields are
+    The server asks these former servers whether they still grant the same seats. The fields are
     stored in ``servers.json`` in the state folder, so they must keep their names.
 
     Attributes:
         lines: The SERVER lines at the last start or reread, with this server's own line first.
         former: Maps the ``port@host`` of each former server to the time at which it was last known
             to serve the same seats as this server.
-        only_as_triad: The addresses of former servers for which a narrower rule applies. Normally
-            this server holds back for a former server that has the same cluster id. For a server in
-            this list, it does so only while that server is in a triad whose license names this
-            server.
+        only_as_triad: The addresses of former servers that may share this server's cluster id
+            without making it hold back. It holds back for such a server only while that server is
+            in a triad whose license names this server.
         own_addresses: Each ``port@host`` that this server has had, the present one last.
         cluster: The cluster id that this server had when its SERVER lines last changed.
         term: The highest term that a former server with that cluster id has reported.
@@ -114,8 +114,9 @@ class ServerMemory:
     def after_asking(self, seen: Collection[str], wall_s: float) -> ServerMemory:
         """Return this record, updated after the former servers were asked for their status.
 
-        ``seen`` has the addresses that answered. Their time of last contact is updated at most once
-        a day, to save writes. A server that has not been seen for 400 days is dropped.
+        ``seen`` has the addresses of the former servers that answered and are licensed for the same
+        seats. Their time of last contact becomes ``wall_s``, but at most once a day, to save disk
+        writes. A former server that has not been seen for 400 days is forgotten.
         """
         former = {
             name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s

@@ -94,7 +94,7 @@ class Settings:
 
     @property
     def uses_etcd(self) -> bool:
-        """Whether the settings name an etcd, as only a server of a triad needs."""
+        """Whether the server is set to use etcd, either its own member or an external etcd."""
         return self.with_etcd or bool(self.etcd)
 
     @property
@@ -116,10 +116,9 @@ class Settings:
         ]
 
     def is_of_file(self, key: str) -> bool:
-        """Return whether the setting named ``key``, such as ``listen``, is up to the settings file.
+        """Return whether the settings file decides the setting named ``key``, such as ``listen``.
 
-        That is so if the server has a settings file, and the command line does not give the
-        setting.
+        It does if the server has a settings file, and no command-line flag overrides that setting.
         """
         flags = self.origin.flags if self.origin else ()
         return bool(self.config) and key in KEYS and key.replace("-", "_") not in flags

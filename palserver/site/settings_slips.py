@@ -25,7 +25,7 @@ _find_key = re.compile(rf"(?:{'|'.join(KEYS).replace('-', '[-_]')})\s*=").search
 
 
 def is_host(text: str) -> bool:
-    """Return whether a text is a host name or an IP address, as a browser would send it."""
+    """Return whether a text is a bare host name or IP address, without a scheme, port or path."""
     return bool(_match_name(text) or parse_ipv6(text.strip("[]")))
 
 
@@ -46,8 +46,8 @@ def slip_alerts(settings: Settings) -> Iterator[Alert]:
 def state_dir_alerts(settings: Settings) -> Iterator[Alert]:
     """Warn if the state folder is probably not the one that the administrator has meant.
 
-    That is so if a flag replaces the settings file's ``state-dir``, or if the path contains ``~``,
-    a variable or the text of another setting.
+    One case is a ``--state-dir`` flag that overrides ``state-dir`` in the settings file. The other
+    is a path that contains an unexpanded ``~`` or ``$HOME``, or another setting such as ``ttl=30``.
     """
     if settings.config and settings.origin and "state-dir" in settings.origin.replaced_keys:
         text = (

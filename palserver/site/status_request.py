@@ -38,9 +38,10 @@ _HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
 
 
 async def ask_servers(addresses: Iterable[str], *, has_tls: bool) -> list[Status]:
-    """Return the answers of the servers at ``port@host``; ``@host`` stands for the default ports.
+    """Ask the servers at ``addresses`` for their status, all at once, and return their answers.
 
-    All are asked at the same time. A server that is silent for `ANSWER_S` is left out.
+    An address is ``port@host``, or ``@host`` to try all default ports. ``has_tls`` says whether
+    HTTPS is tried before HTTP. A server that does not answer within `ANSWER_S` seconds is left out.
     """
     async with asyncio.TaskGroup() as group:
         tasks = [
@@ -64,7 +65,10 @@ async def _ask(address: str, port: str, *, has_tls: bool) -> Status | None:
 
 
 def read_status(address: str, reply: Mapping[str, Any]) -> Status:
-    """Read a status reply of any release. Raises one of `NO_ANSWER` for anything else."""
+    """Parse the JSON status ``reply`` of the server at ``address``, which may run any release.
+
+    Raises one of the exceptions in `NO_ANSWER` if the reply is not a license server's status.
+    """
 
     def name(text: str) -> str:
         return printable(text.lower(), limit=300)

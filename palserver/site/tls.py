@@ -77,7 +77,8 @@ class Certificate(NamedTuple):
 class RenewableContext(ssl.SSLContext):
     """A client's TLS context whose certificate can be replaced while an event loop uses it.
 
-    New connections use ``current``.
+    It passes each new connection on to the real context in its attribute ``current``. To replace
+    the certificate, assign a new context to that attribute.
     """
 
     current: ssl.SSLContext
@@ -88,7 +89,7 @@ class RenewableContext(ssl.SSLContext):
 
 
 def trust_the_system() -> ssl.SSLContext:
-    """Return a client's context that trusts the authorities of this machine. Blocks."""
+    """Return a client's TLS context that trusts this machine's certificate authorities. Blocks."""
     if not is_frozen() or os.name == "nt":
         return ssl.create_default_context()
     # The OpenSSL in the zip has its default paths from the machine that built it. Here such a path

@@ -40,11 +40,11 @@ def name_keys(text: str, settings: Settings) -> str:
 
 @contextmanager
 def fitting_errors(settings: Settings) -> Iterator[None]:
-    """Reword a PalError that leaves the block, and raise it again.
+    """A context manager that rewords a PalError from its block to fit the server's setup.
 
     When the server has a settings file, a flag such as ``--listen`` in the text becomes "listen in
     palserver.ini". If a permission was denied, the text also gets the name of the account under
-    which the server runs.
+    which the server runs. The error is then raised again.
     """
     try:
         yield
