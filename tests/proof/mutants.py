@@ -44,7 +44,7 @@ class Area(NamedTuple):
 CLIENT_TESTS = [
     "tests/palclient/client",
     "tests/property/test_following.py",
-    "tests/property/test_loans.py",
+    "tests/property/test_loan*.py",
     "tests/property/test_moving.py",
     "tests/property/test_passages.py",
     "tests/integration/test_sources.py",

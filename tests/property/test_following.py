@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
@@ -25,6 +26,7 @@ from palclient.client import family, session, settings
 from palclient.client.choosing import Choice
 from palclient.config import TypedServers
 from palclient.core.flow import Outcome, Step
+from palclient.folders import SITE_DIRECTORY
 from palclient.issuing import Feature, PublisherKey, Server, issue_license, issue_on
 from tests.property.moving_site import Administrator, own_default_clients  # noqa: F401 - a fixture
 from tests.property.virtual_office import SERVERNAME, TTL_S, Computer, Exchange, Office, Program
@@ -246,6 +248,30 @@ def test_a_file_of_lower_rank_counts_ten_seconds_after_the_file_in_force_has_gon
     day.checkout(client, timeout=20)
     assert new.in_use() == 1
     assert 0 <= day.office.now - gone_at - max(10, gone_s) < 1.5
+
+
+@pytest.mark.parametrize("gone_s", [0, 9, 11])
+def test_the_settings_of_the_site_count_for_ten_seconds_after_its_file_has_gone(
+    day, monkeypatch, gone_s
+):
+    """The user's file has the new access key, but that of the site goes first."""
+    (site := day.folder / "site").mkdir()
+    places = ((SITE_DIRECTORY, str(site)),)
+    monkeypatch.setattr("palclient.environment.list_config_directories", lambda _: places)
+    day.admin.secure(has_tls=False)
+    site_ini = Path(shutil.copy(day.admin.ini, site / "palclient.ini"))
+    day.admin.write(day.admin.ini.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
+    day.client.usage()
+    day.admin.secure(has_tls=False)
+    day.admin.write(day.admin.ini.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
+    site_ini.unlink()
+    os.utime(site, (0, day.office.wall_s))
+    day.office.wait(gone_s)
+    if gone_s < 10:
+        with pytest.raises(PalError, match=r"palclient\.ini is gone"):
+            day.checkout()
+    else:
+        assert day.checkout().valid
 
 
 def test_a_file_that_hangs_delays_no_renewal_and_takes_one_thread(day, monkeypatch):
@@ -840,6 +866,16 @@ def test_a_lease_on_its_trial_does_not_keep_a_checkout_from_the_renamed_server(d
     day.checkout(client)
     day.admin.rename()
     assert day.office.keep(client.checkout("G")).valid
+
+
+def test_a_lease_on_its_trial_does_not_keep_a_return_from_the_renamed_server(day):
+    sell(day, day.old, Feature("G", seats=2))
+    client = day.with_trial()
+    day.checkout(client)
+    lease = day.office.keep(client.checkout("G"))
+    day.admin.rename()
+    lease.checkin()
+    assert not day.admin.count_seats(day.old)
 
 
 def test_the_function_checkout_may_leave_tls_but_takes_no_lease_along(day, monkeypatch):

@@ -65,11 +65,11 @@ class Desk:
         """Disturb the network; see ``Computer``."""
         self.computer.trouble, self.computer.trouble_until = kind, self.office.now + seconds
 
-    def fail(self, fault, call, **arguments):
+    def fail(self, fault, call, timeout=1, **arguments):
         """Make a call whose first change meets 20 s of trouble, and return its error."""
         self._fault = fault
         with pytest.raises(TriadUnavailable) as caught:
-            call(timeout=1, **arguments)
+            call(timeout=timeout, **arguments)
         return caught.value
 
     def kill_during(self, fault, call, **arguments):

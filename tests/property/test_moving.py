@@ -6,14 +6,23 @@ from math import inf
 import pytest
 
 import palclient
-from palclient import Client, ConfigError, PalError, Reacquired, SeatsTaken, TriadUnavailable
+from palclient import (
+    Client,
+    ClientClosed,
+    ConfigError,
+    PalError,
+    Reacquired,
+    SeatsTaken,
+    TriadUnavailable,
+    Waiting,
+)
 from palclient.client import wall_clock
 from palclient.config import TypedServers
 from palclient.core.lease_table import TRIAL_PAUSE_S
 from palclient.issuing import Feature, issue_on
 from tests.palserver.virtual_site import DAY_S
 from tests.property.moving_site import own_default_clients  # noqa: F401 - a fixture
-from tests.property.test_following import ONE, TWO, day  # noqa: F401 - a fixture
+from tests.property.test_following import IDLE_S, ONE, TWO, day, lose_grants  # noqa: F401 - a fixture
 from tests.property.virtual_office import SERVERNAME, TTL_S, Network
 
 pytestmark = pytest.mark.usefixtures("own_default_clients")
@@ -153,6 +162,80 @@ def test_no_trial_replaces_a_loan_before_its_end(desk):
     assert desk.watch(lease, 19) == ["loan"]
 
 
+def test_a_trial_without_a_license_file_takes_a_seat_before_it_ends(desk):
+    desk.site.is_off = True
+    desk.trial.write_text(desk._issue(None, trial_days=1))
+    lease = desk.day.checkout(Client(trial_file=desk.trial, **desk.day.admin.arguments), timeout=1)
+    desk.office.sleep(lease.expires_in() - 20)
+    desk.office.wait(8)
+    desk.site.is_off = False
+    assert desk.watch(lease, 10) == ["trial", "seat"]
+
+
+def test_a_trial_in_the_license_file_does_not_keep_a_license_that_ends_from_a_seat(desk):
+    desk.buy({"expires": TODAY})
+    desk.path.write_text(desk.path.read_text() + desk.trial.read_text())
+    lease = desk.checkout(has_trial=True)
+    desk.sleep_until_midnight(12)
+    assert desk.watch(lease, 5) == ["file", "seat"]
+
+
+def test_a_trial_takes_a_free_seat_and_leaves_a_loan_for_the_road(desk):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    desk.site.is_off = False
+    desk.day.client.borrow("F", for_s=3600)
+    desk.office.wait(TRIAL_PAUSE_S + 5)
+    assert source_of(lease) == "seat"
+
+
+@pytest.mark.parametrize("has_trial, then", [(False, None), (True, "trial")])
+def test_a_license_that_ends_without_servers_takes_a_seat_when_some_are_named(
+    desk, has_trial, then
+):
+    desk.buy({"expires": TODAY})
+    desk.day.admin.ini.unlink()
+    desk.sleep_until_midnight(1.5)
+    lease = desk.checkout(has_trial=has_trial)
+    assert desk.watch(lease, 10) == ["file", then]
+    desk.day.admin.write()
+    desk.office.wait(TRIAL_PAUSE_S if has_trial else 10)
+    assert source_of(lease) == "seat"
+
+
+def test_a_license_lasts_until_a_date_that_lags_has_reached_its_end(desk, monkeypatch):
+    desk.buy({"expires": TODAY})
+    desk.sleep_until_midnight(5.5)
+    lease, desk.site.is_off = desk.checkout(), True
+    monkeypatch.setattr(wall_clock, "read_clock", lambda: desk.office.wall_s - 2)
+    assert (desk.watch(lease, 7), desk.watch(lease, 1)) == (["file"], [None])
+
+
+def test_a_seat_that_has_run_out_in_sleep_asks_its_servers_before_it_uses_the_trial(desk):
+    lease = desk.checkout(has_trial=True)
+    desk.office.wait(1)
+    desk.office.sleep(3 * TTL_S)
+    assert (source_of(lease), desk.watch(lease, 1)) == (None, ["seat"])
+    desk.site.is_off = True
+    assert (desk.watch(lease, int(TTL_S) + 2), desk.day.heard(palclient.Lost)[1:]) == (
+        ["seat", "trial"],
+        [],
+    )
+
+
+def test_a_loan_is_extended_beside_a_lease_with_a_license(desk):
+    client = Client(license_file=desk.path, **desk.day.admin.arguments)
+    borrowed = desk.day.checkout(client)
+    borrowed.borrow(for_s=3600)
+    desk.buy({})
+    local = desk.day.checkout(client)
+    borrowed.borrow(for_s=7200)
+    assert (round(borrowed.expires_in(), -2), source_of(local)) == (7200, "file")
+    borrowed.checkin()
+    client.borrow("F", for_s=3600)
+    assert source_of(local) == "file"
+
+
 # --- refresh --------------------------------------------------------------------------------------
 
 
@@ -231,6 +314,115 @@ def test_refresh_of_a_lost_lease_raises_why_it_gets_no_seat(desk):
     assert (source_of(lease), desk.site.in_use()) == ("seat", 1)
 
 
+def test_refresh_from_a_loan_to_a_license_lets_others_use_the_loan(desk):
+    lease = desk.checkout()
+    lease.borrow(for_s=3600)
+    desk.buy({})
+    lease.refresh()
+    assert (source_of(lease), source_of(desk.day.checkout(offline="prefer"))) == ("file", "loan")
+
+
+@pytest.mark.parametrize("is_used, source", [(False, "loan"), (True, "seat")])
+def test_refresh_of_a_trial_prefers_a_loan_only_if_that_is_free(desk, is_used, source):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1, offline="prefer")
+    desk.site.is_off = False
+    desk.day.checkout().borrow(for_s=3600) if is_used else desk.day.client.borrow("F", for_s=3600)
+    lease.refresh()
+    assert source_of(lease) == source
+
+
+def test_refresh_of_a_trial_returns_a_seat_whose_answer_was_lost(desk, monkeypatch):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    desk.site.is_off, lost = False, lose_grants(monkeypatch, "127.0.0.1")
+    lease.refresh(timeout=1)
+    desk.office.wait(1)
+    assert (bool(lost), source_of(lease), desk.site.in_use()) == (True, "trial", 0)
+
+
+def test_refresh_of_a_trial_waits_in_the_queue_of_the_new_servers(desk):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    new = desk.day.admin.move(ONE)
+    assert new.take("theirs") == 201
+    desk.day.later(3, lambda: new.give("theirs"))
+    lease.refresh(wait=0.9 * TTL_S)
+    assert {each.lease_id for each in desk.day.heard(Waiting)} == {lease.id}
+    assert (source_of(lease), new.in_use()) == ("seat", 1)
+
+
+def test_refresh_uses_the_place_that_its_lease_has_in_the_queue(day):  # noqa: F811
+    lease = day.checkout()
+    lease.touch()
+    day.office.wait(IDLE_S + 5)
+    assert day.old.take("theirs", count=2, for_s=3600) == 201
+    lease.touch()
+    day.office.wait(1)
+    day.later(3, lambda: day.old.give("theirs"))
+    lease.refresh(wait=30)
+    assert {(each.position, each.of) for each in day.heard(Waiting)} == {(1, 1)}
+    assert (lease.valid, day.old.in_use(), len(day.heard(Reacquired))) == (True, 1, 1)
+
+
+def test_refresh_says_that_its_client_was_closed_meanwhile(desk):
+    lease, desk.site.is_off = desk.day.checkout(reacquire="never"), True
+    desk.office.sleep(3 * TTL_S)
+    desk.day.later(0.5, lambda: desk.day.client.close(timeout=0))
+    with pytest.raises(ClientClosed):
+        lease.refresh(timeout=2)
+
+
+def test_refresh_has_one_timeout_to_find_the_new_servers_and_to_get_a_seat(desk, monkeypatch):
+    lease, new = desk.checkout(), desk.day.admin.move(TWO)
+    lose_grants(monkeypatch, desk.day.admin.names[0])
+    new.is_off, began = True, desk.office.now
+    desk.day.later(1.5, lambda: setattr(new, "is_off", False))
+    with pytest.raises(TriadUnavailable):
+        lease.refresh(timeout=5)
+    assert desk.office.now - began == pytest.approx(5, abs=0.2)
+
+
+@pytest.mark.parametrize("has_loan", [False, True])
+def test_refresh_leads_the_client_to_the_servers_that_the_file_names(desk, has_loan):
+    lease, admin = desk.day.checkout(), desk.day.admin
+    lease.borrow(for_s=3600) if has_loan else None
+    admin.rename(keeps_old_names=True) if has_loan else admin.move(TWO)
+    lease.refresh()
+    assert desk.day.client.config.servername.endpoints[0].host == admin.names[0]
+
+
+def test_a_lease_follows_the_file_that_refresh_has_taken_from_a_variable(desk, monkeypatch):
+    admin, first = desk.day.admin, desk.day.folder / "first.ini"
+    first.write_text(admin.ini.read_text())
+    monkeypatch.setenv("PALCLIENT_INI", str(first))
+    lease = desk.day.checkout(Client(publisher_keys=[desk.office.key.public]))
+    monkeypatch.setenv("PALCLIENT_INI", str(admin.ini))
+    second = admin.move(ONE)
+    lease.refresh()
+    third, second.is_off = admin.move(ONE), True
+    desk.office.wait(TTL_S * 0.8)
+    assert (third.in_use(), desk.site.in_use()) == (1, 0)
+
+
+@pytest.mark.parametrize("call", ["refresh", "borrow", "claim"])
+def test_a_lease_that_shares_its_session_takes_its_seat_along(day, call):  # noqa: F811
+    admin, other_ini = day.admin, day.folder / "other.ini"
+    other_ini.write_text(admin.ini.read_text())
+    day.office.keep(palclient.checkout("F", **admin.arguments | {"ini": other_ini}))
+    lease = day.office.keep(palclient.checkout("F", **admin.arguments))
+    if call == "claim":
+        lease.touch()
+        day.office.wait(IDLE_S + 5)
+        admin.secure(has_tls=False)
+        lease.touch()
+        day.office.wait(0.1)
+    else:
+        admin.rename()
+        lease.refresh() if call == "refresh" else lease.borrow(for_s=3600)
+    assert (lease.valid, lease.is_borrowed, day.old.in_use()) == (True, call == "borrow", 2)
+
+
 # --- to other servers -----------------------------------------------------------------------------
 
 
@@ -272,6 +464,20 @@ def test_the_wait_in_a_queue_does_not_begin_again_at_the_new_servers(desk):
     with pytest.raises(SeatsTaken):
         desk.day.checkout(wait=40, timeout=10)
     assert desk.office.now - began == pytest.approx(40, abs=1)
+
+
+def test_typed_servers_that_are_full_leave_the_client_and_its_seat_where_they_are(desk):
+    lease = desk.day.checkout()
+    new = desk.office.add_site(desk.day.folder / "new", "new.invalid", ONE).start()
+    assert new.take("theirs") == 201
+    typed = TypedServers(servername=palclient.parse_servername("27000@new.invalid"))
+    session, flow = lease._begin_refresh(1, 0, typed)
+    with pytest.raises(SeatsTaken):
+        desk.office._call(flow, session.transport)
+    new.give("theirs")
+    desk.site.is_off = True
+    desk.office.wait(TTL_S * 0.8)
+    assert (lease.valid, new.in_use()) == (True, 0)
 
 
 def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
