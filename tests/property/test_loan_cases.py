@@ -91,9 +91,10 @@ def test_a_lease_keeps_its_own_seat_if_the_server_lends_another(
     lease = desk.checkout()
     with caplog.at_level(logging.WARNING):
         lease.borrow(for_s=HOUR_S)
+        assert ("the lease keeps its own" in caplog.text) is is_older
+        caplog.clear()
         desk.start().borrow("F", for_s=HOUR_S)
-    assert (lease.is_borrowed, desk.seats()) == (False, (3, 2))
-    assert caplog.text.count("the lease keeps its own") == is_older
+    assert (lease.is_borrowed, desk.seats(), caplog.text) == (False, (3, 2), "")
 
 
 def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(open_desk):
