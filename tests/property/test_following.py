@@ -828,6 +828,84 @@ def test_a_loan_is_not_returned_to_servers_that_have_not_lent_it(day):
         day.client.return_borrowed("F", timeout=3)
 
 
+def test_servers_that_have_not_lent_a_seat_say_so_when_it_is_returned(day):
+    day.client.borrow("F", for_s=3000)
+    day.admin.move(ONE)
+    with pytest.raises(palclient.ConfigError, match="another triad has lent it"):
+        Client(**day.admin.arguments).return_borrowed("F")
+
+
+def test_a_lease_of_the_new_servers_does_not_extend_a_loan_of_the_former_ones(day):
+    former = day.client.borrow("F", for_s=3000)
+    new = day.admin.move(ONE)
+    lease = day.checkout(Client(**day.admin.arguments))
+    lease.borrow(for_s=6000)
+    assert (lease.is_borrowed, new.in_use(), former in day.client.borrowed()) == (True, 1, True)
+
+
+def test_an_extension_waits_for_its_lender_although_other_servers_answer(day):
+    lease = day.checkout()
+    until = lease.borrow(for_s=300).until
+    day.admin.move(ONE)
+    day.old.is_off = True
+    day.later(8, lambda: setattr(day.old, "is_off", False))
+    assert lease.borrow(for_s=3000, timeout=20).until > until
+
+
+def test_an_unanswered_extension_is_settled_after_a_new_access_key(day):
+    lease, computer = day.checkout(), day.office.running.computer
+    lease.borrow(for_s=300)
+    computer.trouble, computer.trouble_until = "deaf", day.office.now + 1
+    with pytest.raises(TriadUnavailable):
+        lease.borrow(for_s=3000, timeout=0.5)
+    former = day.admin.ini.read_text()
+    day.admin.secure(has_tls=False)
+    day.admin.write(former)
+    day.office.wait(3)
+    day.admin.write()
+    day.office.wait(10)
+    assert lease.expires_in() > 2900
+
+
+def test_a_lost_lease_gets_the_trial_if_the_former_servers_are_full_and_the_new_ones_silent(day):
+    lease = day.checkout(day.with_trial())
+    day.office.wait(1)
+    day.office.sleep(3 * TTL_S)
+    assert day.old.take("theirs", count=2, for_s=3600) == 201
+    day.admin.move(ONE).is_off = True
+    day.office.wait(15)
+    assert (lease.valid, lease.is_trial) == (True, True)
+
+
+def test_a_lease_of_the_function_checkout_does_not_leave_tls_to_borrow(day):
+    day.admin.secure()
+    lease = day.office.keep(palclient.checkout("F", **day.admin.arguments))
+    new, day.old.is_off = day.admin.move(TWO, has_tls=False), True
+    with pytest.raises(TriadUnavailable):
+        lease.borrow(for_s=600, timeout=2)
+    assert new.in_use() == 0
+
+
+def test_a_lease_with_a_short_ttl_follows_before_it_ends(day):
+    lease, day.old.is_off = day.checkout(ttl=6), True
+    day.office.wait(lease.expires_in() - 1.5)
+    new = day.admin.move(ONE)
+    assert (day.stays_valid(lease, 3), new.in_use()) == (True, 1)
+
+
+def test_each_idle_user_has_a_place_in_the_queue_of_the_new_servers(day):
+    leases = [day.checkout(), day.checkout()]
+    for lease in leases:
+        lease.touch()
+    day.office.wait(IDLE_S + 5)
+    new, day.old.is_off = day.admin.move(ONE), True
+    new.take("theirs", for_s=3600)
+    for lease in leases:
+        lease.touch()
+    day.office.wait(15)
+    assert {each.lease_id for each in day.heard(Waiting)} == {each.id for each in leases}
+
+
 def test_a_lease_keeps_the_seat_of_its_loan_after_a_new_access_key(day, caplog):
     lease = day.checkout()
     lease.borrow(for_s=3000)

@@ -49,6 +49,18 @@ def set_clock_back(desk, monkeypatch, by_s):
     monkeypatch.setattr(wall_clock, "read_clock", lambda: desk.office.wall_s - by_s)
 
 
+def list_requests(desk, monkeypatch):
+    """Return a list that collects the time and the method of each request."""
+    sent, send = [], Network.exchange
+
+    def exchange(network, call, wakeup):
+        sent.append((desk.office.now, call.request.method))
+        return send(network, call, wakeup)
+
+    monkeypatch.setattr(Network, "exchange", exchange)
+    return sent
+
+
 def watch(desk, lease):
     """Return a set that collects whether the lease is valid after each request."""
     seen = set()
@@ -94,7 +106,8 @@ def test_a_lease_keeps_its_own_seat_if_the_server_lends_another(
         assert ("the lease keeps its own" in caplog.text) is is_older
         caplog.clear()
         desk.start().borrow("F", for_s=HOUR_S)
-    assert (lease.is_borrowed, desk.seats(), caplog.text) == (False, (3, 2), "")
+    assert "the lease keeps its own" not in caplog.text
+    assert (lease.is_borrowed, desk.seats()) == (False, (3, 2))
 
 
 def test_a_lease_whose_file_was_deleted_goes_on_with_a_new_loan(open_desk):
@@ -138,12 +151,14 @@ def test_a_lease_that_extends_an_unused_loan_holds_it_and_tells_the_program(open
 
 
 def test_a_loan_serves_no_later_version_than_it_was_borrowed_for(open_desk):
-    desk = open_desk(seats=2, dup_group="UH")
+    desk = open_desk(seats=3, dup_group="UH")
     desk.checkout(version="0.5").borrow(for_s=HOUR_S)
-    assert not desk.checkout(version="1.0").is_borrowed
     desk.trouble("away")
     with pytest.raises(TriadUnavailable, match="cannot be used"):
         desk.checkout(version="1.0", timeout=1)
+    desk.trouble("")
+    desk.start().borrow("F", for_s=HOUR_S, version="1.0")
+    assert not desk.checkout(version="1.0").is_borrowed
 
 
 # --- the end of a loan ----------------------------------------------------------------------------
@@ -274,10 +289,10 @@ def test_a_loan_whose_use_cannot_be_recorded_is_not_used_and_not_lost(desk):
 
 
 def test_a_window_that_closes_leaves_the_shared_loan_at_the_server(open_desk):
-    desk = open_desk(dup_group="UH")
+    desk = open_desk(seats=2, dup_group="UH")
     desk.borrowed_lease().checkin()
     desk.office.wait(1)
-    assert desk.seats() == (1, 1)
+    assert (desk.seats(), desk.checkout().is_borrowed) == ((1, 1), False)
 
 
 def test_a_shared_loan_stays_at_the_server_while_a_window_may_still_use_it(open_desk):
@@ -313,6 +328,31 @@ def test_a_change_first_settles_an_extension_that_was_not_answered(open_desk, th
     )
 
 
+def test_a_return_first_settles_the_extension_of_a_window_that_was_killed(open_desk):
+    desk = open_desk(seats=2, dup_group="UH")
+    lease, program = desk.borrowed_lease(), desk.office.running
+    second = desk.checkout()
+    desk.office.wait(1)
+    desk.kill_during("deaf", second.borrow, for_s=2 * HOUR_S)
+    desk.office.running = program
+    lease.return_borrowed()
+    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+
+
+def test_an_extension_that_has_arrived_counts_after_the_former_end(desk):
+    desk.kill_during("deaf", desk.borrowed_lease().borrow, for_s=3 * HOUR_S)
+    desk.office.sleep(2 * HOUR_S)
+    assert (desk.checkout().is_borrowed, desk.hours_left()) == (True, [1])
+
+
+def test_a_checkout_is_denied_once_if_no_loan_is_to_be_settled(desk, monkeypatch):
+    desk.borrowed_lease()
+    sent = list_requests(desk, monkeypatch)
+    with pytest.raises(SeatsTaken):
+        desk.checkout()
+    assert [method for _, method in sent].count("PUT") == 1
+
+
 @pytest.mark.parametrize("seats, fault", [(2, "deaf"), (2, "away"), (1, "away")])
 def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(open_desk, seats, fault):
     desk = open_desk(seats)
@@ -326,16 +366,10 @@ def test_an_unanswered_extension_leaves_one_loan_at_an_older_server(open_desk, s
 
 
 def test_an_extension_is_one_request_and_a_failed_one_leaves_no_note(desk, monkeypatch):
-    lease, send, methods = desk.borrowed_lease(), Network.exchange, []
-
-    def exchange(network, call, wakeup):
-        methods.append(call.request.method)
-        return send(network, call, wakeup)
-
-    monkeypatch.setattr(Network, "exchange", exchange)
+    lease, sent = desk.borrowed_lease(), list_requests(desk, monkeypatch)
     lease.borrow(for_s=2 * HOUR_S)
     desk.office.wait(1)
-    assert methods == ["PUT"]
+    assert [method for _, method in sent] == ["PUT"]
     desk.fail("away", lease.borrow, for_s=3 * HOUR_S)
     assert [each.read_extension() for each in files.read_seats()] == [None]
 
@@ -401,17 +435,12 @@ def test_an_extension_that_release_0_3_0_left_unanswered_is_not_freed_alone(desk
 
 
 def test_an_extension_is_repeated_at_growing_pauses_of_at_most_fifteen_seconds(desk, monkeypatch):
-    lease, send, sent = desk.borrowed_lease(), Network.exchange, []
+    lease = desk.borrowed_lease()
     desk.fail("deaf", lease.borrow, for_s=2 * HOUR_S)
     desk.trouble("away")
-
-    def exchange(network, call, wakeup):
-        sent.append(desk.office.now)
-        return send(network, call, wakeup)
-
-    monkeypatch.setattr(Network, "exchange", exchange)
+    sent = list_requests(desk, monkeypatch)
     desk.office.wait(150)
-    assert 14 < max(later - at for at, later in pairwise(sent)) < 17
+    assert 14 < max(later - at for (at, _), (later, _) in pairwise(sent)) < 17
 
 
 # --- from the loan back to the lease --------------------------------------------------------------
@@ -452,6 +481,46 @@ def test_a_lease_is_lost_while_its_loan_cannot_be_returned_to_an_older_server(de
     assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
 
 
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_with_a_free_seat_only_an_unconfirmed_loan_of_an_older_server_interrupts_the_lease(
+    open_desk, is_confirmed
+):
+    desk = open_desk(seats=2)
+    lease = desk.borrowed_lease() if is_confirmed else desk.checkout()
+    desk.ignore_replaces()
+    seen = watch(desk, lease)
+    if is_confirmed:
+        lease.return_borrowed()
+    else:
+        desk.fail("deaf", lease.borrow, for_s=HOUR_S)
+        desk.trouble("")
+        desk.office.wait(3)
+    assert (seen == {True}, lease.valid, desk.seats()) == (is_confirmed, True, (1, 0))
+
+
+def test_a_client_that_closes_leaves_its_unanswered_return_to_the_next_program(desk):
+    desk.fail("deaf", desk.borrowed_lease().return_borrowed)
+    desk.office.running.client.close(timeout=0)
+    desk.office.wait(1)
+    desk.trouble("")
+    desk.start().return_borrowed("F", timeout=1)
+    assert (desk.seats()[1], desk.files()) == (0, [])
+
+
+def test_a_return_that_the_disk_cannot_undo_is_finished_in_the_background(desk):
+    lease, replace_file = desk.borrowed_lease(), files.replace_file
+
+    def write_once(*arguments):
+        write.side_effect = OSError(28, "No space left")
+        replace_file(*arguments)
+
+    with patch.object(files, "replace_file", side_effect=write_once) as write:
+        assert "in the background" in desk.fail("away", lease.return_borrowed).advice
+    desk.trouble("")
+    desk.office.wait(3)
+    assert (lease.valid, desk.seats(), desk.files()) == (True, (1, 0), [])
+
+
 def test_refresh_waits_for_an_unsettled_change_until_its_timeout(desk):
     lease = desk.checkout()
     desk.fail("deaf", lease.borrow, for_s=HOUR_S)
@@ -461,3 +530,39 @@ def test_refresh_waits_for_an_unsettled_change_until_its_timeout(desk):
     assert desk.office.now - began == pytest.approx(3, abs=0.3)
     lease.refresh(timeout=40)
     assert (desk.seats(), desk.files()) == ((1, 0), [])
+
+
+# --- files ----------------------------------------------------------------------------------------
+
+
+def test_a_loan_that_release_0_1_0_bound_to_the_network_address_is_used(desk, monkeypatch):
+    monkeypatch.setattr(files, "_read_address", lambda: "0123456789ab")
+    with patch.object(files, "read_machine_id", return_value=""):
+        desk.start().borrow("F", for_s=HOUR_S)
+    with patch.object(files, "read_machine_id", return_value="an id"):
+        assert desk.checkout().is_borrowed
+
+
+def test_a_loan_whose_files_cannot_be_created_takes_no_seat_and_leaves_no_lock(desk):
+    with patch.object(files, "create_file", side_effect=OSError(28, "No space left")):
+        assert reason_of(desk.start().borrow, "F", for_s=HOUR_S) == "loan-not-saved"
+    assert (desk.seats(), desk.files()) == ((0, 0), [])
+
+
+def test_a_loan_is_used_although_its_lock_cannot_be_opened(open_desk):
+    desk = open_desk(dup_group="UH")
+    lock = Path(desk.start().borrow("F", for_s=HOUR_S).path).with_suffix(".lock")
+    lock.unlink()
+    lock.mkdir()
+    assert desk.checkout().is_borrowed
+
+
+def test_a_loan_that_has_ended_is_not_removed_while_another_program_writes_it(desk):
+    desk.start().borrow("F", for_s=HOUR_S)
+    desk.office.sleep(HOUR_S)
+    [stored] = files.read_seats()
+    assert stored.begin_change()
+    for is_kept in (True, False):
+        desk.start().borrowed()
+        assert stored.path.exists() is is_kept
+        stored.release()

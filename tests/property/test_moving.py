@@ -19,6 +19,7 @@ from palclient import (
 from palclient.client import wall_clock
 from palclient.config import TypedServers
 from palclient.core.lease_table import TRIAL_PAUSE_S
+from palclient.dialog.running import recall_denial
 from palclient.issuing import Feature, issue_on
 from tests.palserver.virtual_site import DAY_S
 from tests.property.moving_site import own_default_clients  # noqa: F401 - a fixture
@@ -203,6 +204,14 @@ def test_a_license_that_ends_without_servers_takes_a_seat_when_some_are_named(
     assert source_of(lease) == "seat"
 
 
+def test_a_license_that_ends_in_sleep_without_servers_leaves_no_gap_before_the_trial(desk):
+    desk.buy({"expires": TODAY})
+    desk.day.admin.ini.unlink()
+    lease = desk.checkout(has_trial=True)
+    desk.sleep_until_midnight(-1)
+    assert (lease.valid, lease.is_trial) == (True, True)
+
+
 def test_a_license_lasts_until_a_date_that_lags_has_reached_its_end(desk, monkeypatch):
     desk.buy({"expires": TODAY})
     desk.sleep_until_midnight(5.5)
@@ -365,6 +374,35 @@ def test_refresh_uses_the_place_that_its_lease_has_in_the_queue(day):  # noqa: F
     assert (lease.valid, day.old.in_use(), len(day.heard(Reacquired))) == (True, 1, 1)
 
 
+def test_refresh_gives_a_new_seat_to_a_lease_that_the_administrator_has_removed(desk):
+    lease = desk.checkout()
+    user = lease._record.holder.user
+    desk.site.run(desk.site.admin.remove(feature="F", user=user, host=None, force=True))
+    desk.office.wait(TTL_S / 2)
+    assert not lease.valid
+    lease.refresh()
+    assert lease.valid
+
+
+def test_refresh_tells_that_the_servers_have_kept_the_seat_of_a_lost_lease(desk):
+    lease, computer = desk.checkout(), desk.office.running.computer
+    computer.trouble, computer.trouble_until = "deaf", inf
+    desk.office.wait(TTL_S + 2)
+    computer.trouble = ""
+    lease.refresh()
+    assert [each.same_seat for each in desk.day.heard(Reacquired)] == [True]
+
+
+def test_a_trial_remembers_why_refresh_got_no_seat(desk):
+    desk.site.is_off = True
+    lease = desk.checkout(has_trial=True, timeout=1)
+    desk.site.is_off = False
+    assert desk.site.take("theirs", count=2) == 201
+    with pytest.raises(SeatsTaken):
+        lease.refresh(wait=0)
+    assert isinstance(recall_denial(lease), SeatsTaken)
+
+
 def test_refresh_says_that_its_client_was_closed_meanwhile(desk):
     lease, desk.site.is_off = desk.day.checkout(reacquire="never"), True
     desk.office.sleep(3 * TTL_S)
@@ -478,6 +516,16 @@ def test_typed_servers_that_are_full_leave_the_client_and_its_seat_where_they_ar
     desk.site.is_off = True
     desk.office.wait(TTL_S * 0.8)
     assert (lease.valid, new.in_use()) == (True, 0)
+
+
+def test_servers_that_the_user_has_typed_replace_a_loan(desk):
+    lease = desk.checkout()
+    lease.borrow(for_s=3600)
+    new = desk.office.add_site(desk.day.folder / "new", "new.invalid", ONE).start()
+    typed = TypedServers(servername=palclient.parse_servername("27000@new.invalid"))
+    session, flow = lease._begin_refresh(1, 0, typed)
+    desk.office._call(flow, session.transport)
+    assert (source_of(lease), new.in_use()) == ("seat", 1)
 
 
 def test_servers_that_the_user_has_typed_are_the_only_source_of_refresh(desk):
