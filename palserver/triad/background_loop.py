@@ -13,14 +13,21 @@ RETRY_S = 0.2
 
 
 class BackgroundLoop:
-    """A task that calls ``job`` again whenever it returns or raises EtcdError."""
+    """Runs the coroutine function ``job`` over and over in a background task.
+
+    ``job`` is started again 0.2 s after it has returned or raised EtcdError. Any other error ends
+    the task.
+    """
 
     def __init__(self, job: Callable[[], Awaitable[None]]) -> None:
         self._job = job
         self._task: asyncio.Task[None] | None = None
 
     def ensure_running(self) -> None:
-        """Start the task unless it runs. If an unexpected error has ended it, raise that error."""
+        """Start the background task that repeats the job, unless it is already running.
+
+        If an unexpected error has ended the task, that error is raised here instead.
+        """
         if self._task is None:
             self._task = asyncio.create_task(self._repeat())
         elif self._task.done():

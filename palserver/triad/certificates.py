@@ -74,7 +74,11 @@ def for_member(
     host: str,
     issuer: ec.EllipticCurvePublicKey | Ed25519PublicKey,
 ) -> x509.CertificateBuilder:
-    """Add the X.509 extensions for the etcd member on ``host``, as TLS server and as client."""
+    """Add the X.509 extensions that the certificate of the etcd member on ``host`` needs.
+
+    They let the member act as a TLS server and as a TLS client. ``issuer`` is the public key of the
+    authority that will sign the certificate.
+    """
     # A member compares the source address of a peer with its certificate.
     hosts = dict.fromkeys([host, "127.0.0.1"] if is_loopback(host) else [host])
     for extension in (

@@ -33,11 +33,11 @@ REPEAT_S = 300.0
 class Clocks:
     """Publishes this server's clock in etcd, and reads the clocks of the other servers.
 
-    Servers of release 0.2 do not publish their clocks.
+    The servers compare these times to notice a wrong clock. Servers of release 0.2 publish none.
 
     Attributes:
-        own: The reading of this server's clock that is to be published. `TriadNode` keeps it
-            current; it is None until then.
+        own: This server's clock reading, which is to be published. It is None until `TriadNode` has
+            first read the clock.
         seen: The clock reading of each running server, by server id.
     """
 
@@ -53,10 +53,13 @@ class Clocks:
         self._told_leases: set[int] = set()
 
     def note(self, asked_at: float) -> None:
-        """Update ``seen``, the clocks of the triad's servers, after a read of etcd.
+        """Copy the clock times that the servers have published in etcd into the attribute ``seen``.
 
-        Only times that were written since the previous read are used, since an older time would
-        look like a slow clock. ``asked_at`` is when the latest read began.
+        This runs after each read of etcd. A time that was already in etcd at the previous read is
+        skipped: it may be minutes old, and its server's clock would seem to be slow.
+
+        ``asked_at`` is when the present read began. If the next read ends over 15 s after that, the
+        times that it finds may be too old as well, and are skipped.
         """
         now = clock.elapsed_s()
         entries = self._session.entries

@@ -21,10 +21,10 @@ The limit keeps polls small, since each server reads all these warnings at each 
 
 
 async def tell_condition(store: EtcdStore, own: Condition) -> None:
-    """Store this server's health and warnings in etcd, unless they are already there.
+    """Store this server's health and warnings (``own``) in etcd, for the other servers to show.
 
-    They vanish from etcd when the server stops. Failures are ignored, and the next call tries
-    again.
+    Nothing is written if etcd already has the same values. etcd deletes them when this server
+    stops. A failed write is ignored, since the server runs this function every second.
     """
     session = store.session
     key = CONDITIONS + store.own.server

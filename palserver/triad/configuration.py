@@ -58,10 +58,11 @@ log = logging.getLogger("palserver")
 
 
 def lease_s(license_file: LicenseFile) -> int:
-    """Return the length of a server's etcd lease: how long a silent server counts as running.
+    """Return the length of a server's etcd lease, in seconds.
 
-    A HEARTBEAT_INTERVAL of n seconds in the license gives 3n + (n - 1) seconds, as FLEXnet
-    documents. For example, 3 gives 11.
+    A server that stops answering still counts as running for that long. If the license sets
+    HEARTBEAT_INTERVAL to n seconds, the length is 3n + (n - 1) seconds, as FLEXnet documents. For
+    example, an interval of 3 s gives 11 s.
     """
     if license_file.servers[0].heartbeat_interval_s is None:
         return DEFAULT_LEASE_S
@@ -76,7 +77,10 @@ def safe_ttl_s(license_file: LicenseFile) -> float:
 
 
 def with_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
-    """Return the settings, with a default ttl that outlasts a failover if they set no ttl."""
+    """Return ``settings`` with a default ttl filled in, if the administrator has set none.
+
+    The default is long enough that programs keep their seats through a failover.
+    """
     return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, safe_ttl_s(license_file)))
 
 
@@ -92,11 +96,14 @@ def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
 
 
 def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
-    """Return what this server tells the other two about itself and its SERVER lines.
+    """Return the description of this server that it publishes in etcd for the other two.
 
-    Each server gets an id from the port and host ID of its SERVER line, such as
-    ``27000@0a1b2c3d4e5f``. If two lines have the same host ID, all ids use host names instead.
-    ``name`` is this server's ``port@host``, and ``digests`` are the hashes of its files.
+    It includes an id for each of the three servers, made of the port and host ID on its SERVER
+    line, such as ``27000@0a1b2c3d4e5f``. If two lines have the same host ID, all ids use host names
+    instead.
+
+    ``name`` is this server's ``port@host``. ``digests`` are hashes of its settings, license and
+    options file, by which the servers notice that their files differ.
     """
     lines = files.license.servers
     # Administrators spell a host in several ways, so the host ID is the better name.
@@ -120,18 +127,21 @@ def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
 
 
 def read_triad_files(settings: Settings, running: ServerLine | None = None) -> Files:
-    """Read the server's files, and for a triad also its certificates for etcd.
+    """Read the server's license and other files, and for a triad also its certificates for etcd.
 
-    Blocks. Raises ConfigError.
+    At a reread, ``running`` is the SERVER line with which this server is running; at the start it
+    is None. Blocks. Raises ConfigError.
     """
     files = read_files(settings, running)
     return with_etcd_files(files) if files.license.is_triad else files
 
 
 def with_etcd_files(files: Files) -> Files:
-    """Return the ``files`` of a triad's server with the certificates for etcd added.
+    """Read the TLS certificates for etcd, and return a copy of ``files`` that includes them.
 
-    It also checks that the etcd program and the login file can be used. Blocks. Raises ConfigError.
+    ``files`` has the settings and the license that a triad's server has loaded. If the settings
+    call for an etcd program or a file with etcd's password, those are checked too. Blocks. Raises
+    ConfigError.
     """
     settings = files.settings
     if settings.etcd_login:
@@ -222,7 +232,11 @@ def find_members(settings: Settings, files: Files) -> tuple[Member, list[Member]
 
 
 def _usual_files(settings: Settings, files: Files) -> tuple[Path, Path]:
-    """Return the default paths of etcd's CA file and of this machine's certificate for etcd."""
+    """Return the default paths of two TLS files for etcd, which lie beside the license.
+
+    The first is the certificate of the certificate authority. The second has the certificate of
+    this machine's etcd member.
+    """
     folder = find_certificates(files.license)
     return folder / CA_FILE, folder / find_members(settings, files)[0].certificate_file
 
@@ -287,10 +301,10 @@ def new_client(settings: Settings, files: Files) -> Etcd:
 
 
 def list_vendors(files: Files) -> list[str]:
-    """Return the vendor names of all license files.
+    """Return the vendor names that occur in this server's license files.
 
-    The order matters: a new triad makes its key prefix in etcd from the first name, such as
-    ``/palserver/acme/``.
+    A new triad makes its key prefix in etcd from the first name in the result, such as
+    ``/palserver/acme/``. The other names follow in alphabetical order.
     """
     first = min(line.vendor for line in (files.sources.main or files.license_of_0_3).features)
     others = {line.vendor for each in files.sources.licenses for line in each.features}

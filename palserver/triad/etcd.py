@@ -1,8 +1,9 @@
-"""A client for the JSON gateway of etcd 3.4 and later.
+"""A client for the JSON gateway (the HTTP API) of etcd 3.4 and later.
 
-A request goes to the member that answered last. If the answer is late, it also goes to the next
-member. So etcd may execute a request several times, even after the call has returned. Callers must
-therefore make each write depend on a comparison that a repetition would fail.
+A request goes to the etcd member that answered last. If the answer is late, the request also goes
+to the next member. So etcd may execute a request several times, even after the caller has its
+answer. A write that must not happen twice needs a condition that is false once the write is done,
+such as "this etcd key still has its old value".
 """
 
 from __future__ import annotations
@@ -198,8 +199,8 @@ class Etcd:
         """Send one transaction, and return etcd's answer.
 
         etcd executes the operations ``then`` if all conditions ``when`` hold, and else the
-        operations ``otherwise``. There may be 4,096 operations, of 1.5 MiB together. Reads see all
-        earlier writes.
+        operations ``otherwise``. ``then`` may have at most 4,096 operations, and the whole request
+        at most 1.5 MiB. A read in a transaction never returns outdated values.
         """
         size = NESTED_OPERATIONS
         if len(then) > 2 * size:
@@ -248,9 +249,11 @@ class Etcd:
     async def watch(self, folder: str, after: int) -> AsyncGenerator[list[Entry], None]:
         """Yield the changes to etcd keys with the prefix ``folder``, as they happen.
 
-        It begins after the revision ``after``. The changes of one transaction come together. A
-        deleted key is an `Entry` whose ``created`` is 0. When the etcd member freezes, this yields
-        nothing and raises nothing, so the caller must notice by other means that it misses changes.
+        Each list has the changes of one or more whole transactions, beginning after the revision
+        ``after``. A deleted key is an `Entry` whose ``created`` is 0.
+
+        The changes come from a single etcd member. If that member freezes, this generator just
+        waits, and raises no error.
         """
         body = {"create_request": {**self.keys(folder), "start_revision": after + 1}}
         request = self._request(self.url, "watch", body, self.timeout_s)
@@ -262,10 +265,11 @@ class Etcd:
                     yield [self._entry(event["kv"]) for event in events]
 
     async def call(self, path: str, body: Json, *, timeout_s: float | None = None) -> Json:
-        """Send a request to etcd, and return the first answer. Raises EtcdError.
+        """Send a request to etcd, and return the answer of the first etcd member that succeeds.
 
-        If a member fails or is slow, the request also goes to the next member, until ``timeout_s``
-        has passed.
+        ``path`` names the operation, such as ``kv/range``. If a member fails or is slow, the
+        request also goes to the next member. Raises EtcdError if etcd refuses the request, or if no
+        member has succeeded within ``timeout_s``.
         """
         timeout_s = timeout_s or self.timeout_s
         loop = asyncio.get_running_loop()
@@ -342,7 +346,7 @@ class Etcd:
 
 
 def revision_of(answer: Json) -> int:
-    """Return etcd's revision at the time of an answer."""
+    """Return the revision that etcd had reached when it sent this ``answer``."""
     return int(answer["header"]["revision"])
 
 

@@ -24,9 +24,9 @@ _KNOWN = {"header", "alarms"}
 
 
 class EtcdError(Exception):
-    """A request to etcd has failed, but may still have had its effect.
+    """A request to etcd has failed. etcd may have executed it even so, if only the answer was lost.
 
-    ``code`` is the status code of gRPC; 0 without an answer.
+    ``code`` is the gRPC status code in etcd's error message, or 0 if etcd has not answered.
     """
 
     def __init__(self, message: str, code: int = 0) -> None:
@@ -35,7 +35,7 @@ class EtcdError(Exception):
 
     @property
     def is_out_of_space(self) -> bool:
-        """Whether the database has reached its quota. etcd then only reads and deletes."""
+        """Whether etcd refused the request because its database has reached its size limit."""
         return "database space exceeded" in str(self)
 
 
@@ -137,16 +137,18 @@ class Gateway:
 async def end_task(task: asyncio.Task[Any]) -> None:
     """Cancel a task, and return when it has ended.
 
-    The cancellation is repeated, because it can get lost while httpx connects.
+    The task is cancelled again every 0.2 s, because httpx can swallow a cancellation that arrives
+    while it opens a connection.
     """
     while task.cancel():
         await asyncio.wait([task], timeout=CANCEL_AGAIN_S)
 
 
 def tls_extensions(url: httpx.URL) -> dict[str, str]:
-    """Return the httpx extensions that name the host to look for in the server's certificate.
+    """Return the httpx request extensions that set the TLS server name for a request to ``url``.
 
-    A final dot is removed from the host, since names in certificates have none.
+    That name is the URL's host without a final dot. Otherwise ``lic1.example.com.`` would not match
+    a certificate for ``lic1.example.com``.
     """
     return {"sni_hostname": url.raw_host.decode("ascii").removesuffix(".")}
 
@@ -163,9 +165,10 @@ def _http_request(request: MemberRequest, *, read_s: float | None) -> httpx.Requ
 def _result(content: bytes | str, status: int) -> Json:
     """Return the JSON of an answer from etcd, or raise EtcdError if it reports an error.
 
-    ``content`` is a whole answer, or one message of a stream. Versions of etcd write errors in
-    different forms.
+    ``content`` is the body of an HTTP response, or one message of a streamed body. ``status`` is
+    the response's HTTP status code.
     """
+    # Versions of etcd write errors in different forms, so several fields are tried.
     try:
         answer = json.loads(content)
     except ValueError:

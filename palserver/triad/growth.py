@@ -1,4 +1,8 @@
-"""Convert the seats in a state folder when a single server joins a triad, or leaves one."""
+"""Keep the held seats when a single server becomes part of a triad, or the other way round.
+
+The two kinds of server store their seats in different files of the state folder. This module moves
+the seats from one file to the other.
+"""
 
 from __future__ import annotations
 

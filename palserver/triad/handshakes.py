@@ -1,7 +1,8 @@
 """Find out by a TLS handshake whether two members of etcd trust each other, and say why not.
 
-etcd itself only logs "bad certificate". The handshake goes to the port that members use among
-themselves, because that port also answers without a quorum.
+etcd's own log says only "bad certificate", which does not tell the administrator what to correct.
+The handshake goes to the port that etcd members use among themselves, because that port answers
+even while etcd has no quorum.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ class Outcome(Enum):
 
 
 async def shake_hands(member: Member, tls: ssl.SSLContext) -> Outcome:
-    """Make a TLS connection to an etcd member as another member would, and return how that ends.
+    """Test by a TLS handshake whether this server and the etcd ``member`` trust each other.
 
-    ``tls`` has this server's certificate and the certificates that it trusts. No data is sent.
+    The connection goes to the port that etcd members use among themselves, and no data is sent.
+    ``tls`` has this server's certificate and the certificates that it trusts.
     """
     name = member.host.removesuffix(".")
     try:
@@ -64,9 +66,10 @@ async def shake_hands(member: Member, tls: ssl.SSLContext) -> Outcome:
 
 
 async def ask_peer_port(member: Member, path: str, tls: ssl.SSLContext) -> Any:
-    """GET a ``path`` from the port that etcd members use among themselves, and return the JSON.
+    """Send an HTTP GET for ``path`` to an etcd ``member``, and return the JSON of its answer.
 
-    The result is None if the member does not answer. This port also works without a quorum.
+    The request goes to the port that etcd members use among themselves, which answers even while
+    etcd has no quorum. The result is None if the member does not answer.
     """
     url = httpx.URL(f"{member.url(for_peers=True)}/{path}")
     with suppress(httpx.HTTPError, OSError, ValueError):

@@ -38,9 +38,10 @@ class SharedHistory:
             self.copies.append(HistoryCopies(etcd, self._past, origin))
 
     async def describe(self) -> dict[str, Any]:
-        """Return the ``id`` and the ``first_day`` of this server's history file.
+        """Return the unique ``id`` of this server's usage history file, and its ``first_day``.
 
-        Both are read anew, since the administrator may have replaced the file.
+        ``first_day`` is the earliest day for which the file has usage. Both values are read from
+        the file each time, since the administrator may have replaced it.
         """
         for past in self.copies[1:]:
             await past.copy()
@@ -74,9 +75,9 @@ class SharedHistory:
             oldest: The earliest day that is read from a history's copy in etcd.
 
         Returns:
-            The rows of the other servers, and a mapping. If a server has not answered, its rows
-                come from the copy in etcd. The mapping has the server's name for the id of each
-                history that is completely copied to etcd.
+            Two values. The first is the usage rows of the other servers; for a server that has not
+            answered, they come from the copy of its history in etcd. The second tells which
+            histories have a complete copy in etcd. It maps the id of each to its server's name.
         """
         rows = [Row._make(row) for each in answers.values() for row in each.get("rows", ())]
         found = {each["id"]: name for name, each in answers.items()}
@@ -97,13 +98,14 @@ class SharedHistory:
         return rows + copied, {history: name for history, name in copies.items() if name}
 
     async def _repeated_by_clones(self, counted: list[tuple[str, str]], until: str) -> list[Row]:
-        """Return negative rows that cancel usage which a report would count more than once.
+        """Return rows with negative numbers that correct double counting in ``palserver report``.
 
-        When a site grows to three servers by copying the single server's state folder to each
-        machine, all three have the same old usage history.
+        A site may grow to three servers by copying the single server's state folder to each
+        machine. All three then have the same old usage history, and the report would count that
+        usage three times. Adding the returned rows to the report leaves it counted once.
 
-        ``counted`` has the id of each history in the report, with the first day that the report
-        takes from it. ``until`` is the report's last day.
+        ``counted`` has a pair for each usage history in the report: the id of its file, and the
+        first day that the report includes from that file. ``until`` is the report's last day.
         """
         path = self._past.path
         clones = defaultdict(list)

@@ -1,13 +1,15 @@
 """Copies of each server's usage history in etcd, so that a report outlives the loss of a machine.
 
-The etcd key ``history/ID/DAY/WEIGHT/PART`` has some rows of one day. ID identifies the history
-file, and PART tells apart the pieces of a large day. WEIGHT is the sum of all numbers in that day's
-rows. These numbers only grow, so each newer version of a day gets new etcd keys, and a write that
-comes late or twice overwrites nothing newer. If a reader finds several versions of a row, it takes
-the largest value of each number.
+Each server copies its history day by day, to etcd keys ``history/ID/DAY/WEIGHT/PART``. ID
+identifies the history file, and PART numbers the pieces of a day that has many rows.
 
-``history/ID/server`` names the server, once all its days have been copied. The other history files,
-such as the usage by host, have the same etcd keys under their own names in place of ``history``.
+WEIGHT is the sum of all counters of that day, such as checkouts and denials. The counters only
+grow, so each newer version of a day has a greater WEIGHT, and thus new etcd keys. A delayed write
+of an older version therefore cannot overwrite a newer one. A reader that finds several versions
+takes the largest value of each counter.
+
+When all days have been copied, the server writes its name to ``history/ID/server``. Other kinds of
+history, such as the usage by host, use their file's name in place of ``history``.
 """
 
 from __future__ import annotations
@@ -86,9 +88,9 @@ class HistoryCopies:
                 self.note()
 
     async def copy(self) -> int:
-        """Write the changed days of the history to etcd, and return how many bytes were written.
+        """Copy the changed days of this server's usage history to etcd; return the bytes written.
 
-        After a failure this returns 0, and the next call tries those days again.
+        After a failure the result is 0, and those days stay marked for the next attempt.
         """
         async with self._copying:
             if (since := self._since) is None:
@@ -213,8 +215,9 @@ async def read_copy(etcd: Etcd, file: Path, history: str, since: str, until: str
 def _combine(days: Iterable[list[bytes]]) -> list[Row]:
     """Decode a usage history that was read from etcd into the rows for ``palserver report``.
 
-    ``days`` has the compressed values of each day. The result has a row of totals for each feature
-    and day. It also has a row for each feature and user, summed over all days.
+    ``days`` has one list for each day, with the compressed etcd values that hold the day's rows.
+    The result has two kinds of rows: the use of a feature by all users on one day, and the use of a
+    feature by one user over all days.
     """
     totals = []
     users = dict[tuple[str, str], Row]()
@@ -233,7 +236,9 @@ def _combine(days: Iterable[list[bytes]]) -> list[Row]:
 def _latest(parts: Iterable[bytes]) -> Iterable[Row]:
     """Decode the stored ``parts`` of one day of a usage history, and return its rows.
 
-    etcd may have several versions of a row. Its numbers only grow, so the largest of each is taken.
+    The ``parts`` may have an older and a newer version of the same row. A row's counters, such as
+    its number of checkouts, only grow. So the largest value of each counter is the latest one, and
+    is returned.
     """
     rows: dict[tuple[str, str], Row] = {}
     for part in parts:

@@ -6,8 +6,8 @@ anchor*. A server lacks the private keys of the other two, so it signs all three
 own. That works because neither Go nor OpenSSL checks the signature of an anchor (RFC 5280, 6.1.1:
 only its name and its public key count).
 
-The same inputs give the same bytes, and no certificate expires. So there is nothing to keep or
-renew, and a wrong clock locks no server out.
+The same private key and license always give the same certificates, and these never expire. So they
+need no backup and no renewal, and they stay valid on a machine whose clock is wrong.
 """
 
 from __future__ import annotations

@@ -40,10 +40,14 @@ RESTART_LIMIT_S = 20.0
 
 
 async def compare_keys(node: TriadNode, files: Files) -> Comparison:
-    """List the servers' public keys that a reread of ``files`` would add to the license or drop.
+    """Compare the public keys on the SERVER lines of the present license and of a new one.
 
-    When the public key of a running server is dropped, that server is locked out of etcd. The
-    result then also has a reason to refuse the reread unless ``--force`` is given.
+    ``files`` has the new license, which a reread is about to load. The result has a message for
+    each public key that is added or dropped.
+
+    etcd admits only machines whose public key is in the license. So if the public key of a running
+    server is dropped, the result also has an objection, which stops the reread unless ``--force``
+    is given.
     """
     known = node.files
     if not (known.etcd_keys and files.etcd_keys):
@@ -66,14 +70,14 @@ async def compare_keys(node: TriadNode, files: Files) -> Comparison:
 
 
 async def _runs(node: TriadNode, member: Member, line: int) -> bool:
-    """Return whether a server that the license names is still running.
+    """Return whether a server is still running, before a reread drops its public key.
 
-    A reread asks this before it drops that server's public key from the license. The test is a TLS
-    handshake with the server's etcd ``member``. A machine that answers with another public key is a
-    replacement, and gives False. When the handshake gets no answer, this waits up to 15 s to see
-    whether the server's etcd lease ends.
+    ``member`` is that server's etcd member, and ``line`` is the index of its SERVER line in the
+    present license. The test is a TLS handshake with ``member``. If the machine answers with
+    another public key, the server has been replaced, and the result is False.
 
-    ``line`` is the position of the server's SERVER line in the license, counted from 0.
+    If the handshake gets no answer, this waits up to 15 s. The result is then True only if etcd
+    still lists the server as running.
     """
     store, tls = node.store, node.files.etcd_tls
     server = store.own.servers[line]
@@ -94,9 +98,11 @@ async def _runs(node: TriadNode, member: Member, line: int) -> bool:
 async def follow_keys(node: TriadNode, member: OwnMember, is_busy: Callable[[], bool]) -> None:
     """Restart this machine's etcd member whenever a reread changes the servers' public keys.
 
-    The restart waits while ``is_busy`` says that an administrator's command is under way. Commands
-    reach the other servers through etcd, and etcd has no quorum during the restart if another
-    machine is down. This runs until it is cancelled.
+    etcd reads the public keys that it trusts only at its start. This runs until it is cancelled.
+
+    The restart is put off while ``is_busy()`` is true, which means that an administrator's command
+    is under way. Such a command travels to the other servers through etcd, so a restart could make
+    it fail.
     """
     while True:
         await asyncio.sleep(POLL_S)

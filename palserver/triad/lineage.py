@@ -1,10 +1,12 @@
 """Tell which writes a seat table has, so that a server notices when etcd has lost some.
 
-etcd's revisions cannot tell that: after a snapshot is restored, they are used a second time. So
-each write to the table stores an id of its own (`WriteId`), and each election records at which
-write the term before it has ended (`TableMeta`). The class `Lineage` holds both.
+etcd loses writes when it is restored from a snapshot. Its revision numbers do not reveal that,
+because the restored etcd uses the same numbers again for new writes. So each write to the seat
+table stores an id of its own (`WriteId`), and each election records the last write of the previous
+term (`TableMeta`). The class `Lineage` holds both.
 
-The fields of `TableMeta`, and the order of the fields of `WriteId`, are a stored format.
+Other releases read these values from etcd. So the field names of `TableMeta` and the order of the
+fields of `WriteId` must not change.
 """
 
 from __future__ import annotations
@@ -40,14 +42,14 @@ EARLIEST_S = 1_767_225_600.0
 
 
 class WriteId(NamedTuple):
-    """Identifies one write to the seat table. The default stands for a table without any write.
+    """Identifies one write to the seat table. ``WriteId()`` means that nothing was written yet.
 
     Attributes:
         term: The number of the term in which it was written.
-        writes: Its number within the term; 0 is the election itself.
+        writes: The number of the write within its term. Write 0 records the master's election.
         token: The election token of that term.
-        op: The serial number of the master's last decision, such as a grant, that this write
-            stores.
+        op: The master numbers its decisions, such as grants and returns. This is the number of the
+            last decision that the write stores.
         is_repair: Whether the write brings back seats that etcd had lost, from a server's local
             copy. A standby that sees such a write loads the whole table again.
     """
@@ -65,15 +67,17 @@ class WriteId(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableMeta:
-    """The facts about a seat table that change only in an election, or when lost seats come back.
+    """Facts about a seat table as a whole, which are stored in etcd beside the seats.
 
+    They change only when a master is elected, or when a server writes its local copy back to etcd.
     Times are seconds since 1970.
 
     Attributes:
         cluster: The cluster id, by which clients tell this triad from another one.
-        founded_s: When the cluster id was made. If two tables are merged, the older id stays.
-        history: Where each earlier term has ended. It maps the term's election token to ``[term,
-            number of its last write]``.
+        founded_s: When the cluster id was made. When the seats of two tables are combined, the
+            result keeps the older cluster id.
+        history: The last write of each earlier term. It maps the term's election token to the
+            term's number and the number of that write.
         forgotten: The highest term that was dropped from ``history``, which keeps only 100 terms.
         servers: The ids of the servers in the last master's license. It is empty if the table comes
             from a single server.
@@ -103,10 +107,11 @@ class Lineage(NamedTuple):
     meta: TableMeta = TableMeta()
 
     def updated(self, rows: Mapping[str, bytes | None]) -> Lineage:
-        """Return a new `Lineage` with the last write and the `TableMeta` that are in ``rows``.
+        """Return a copy of this `Lineage`, brought up to date with changes from etcd.
 
-        ``rows`` are changed keys and values from etcd. What they do not contain stays as it is.
-        Raises ValueError or TypeError for rows that this release cannot read.
+        ``rows`` maps the changed etcd keys to their new values. Only two etcd keys matter: the id
+        of the seat table's last write, and its `TableMeta`. If ``rows`` lacks one of them, the old
+        value is kept. Raises ValueError or TypeError for a value that this release cannot read.
         """
         write_id, meta = self
         if value := rows.get(META):
@@ -128,8 +133,9 @@ class Lineage(NamedTuple):
         This is how a server notices that etcd has lost data. For example, etcd's table says that
         term 4 has ended with write 17, but the server's local copy has write 18 of term 4.
 
-        A write from a term that is too old to be remembered counts as contained. Otherwise a server
-        that was away for long would bring back seats that were returned since.
+        A table remembers only its last 100 terms. For a write from an older term, the result is
+        True. Otherwise a server that was off for months would conclude that etcd has lost data, and
+        would write its outdated seats back to etcd.
         """
         if not write_id.token or write_id.term <= self.meta.forgotten:
             return True
@@ -153,12 +159,14 @@ class Lineage(NamedTuple):
         return is_next and bool(has_meta)
 
     def term_after_restore(self, wall_s: float) -> int:
-        """Return the term with which a triad goes on after etcd has lost data.
+        """Return the number for the next term, after etcd was restored from a backup.
 
-        Running clients ignore a master with a lower term than they have seen, and this table may be
-        from a backup that lacks the latest terms. So the result is at least 1,000 above the table's
-        last term. It also grows with the present time ``wall_s``. When the same backup is restored
-        a second time, the triad thus gets a higher term than the first time.
+        Clients ignore a master whose term is lower than one that they have seen, and they may have
+        seen terms that the backup lacks. So the result is at least 1,000 above this seat table's
+        last term.
+
+        The result also grows with the present time ``wall_s``, so that a second restore of the same
+        backup does not repeat the term of the first restore.
         """
         by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
         return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
@@ -170,9 +178,9 @@ class Lineage(NamedTuple):
             term: The number of the new term, which gets a new election token.
             servers: The ids of the three servers in this server's license.
             wall_s: The present time.
-            copied: The facts about this server's local copy of the seat table. When etcd is new and
-                has no cluster id, it gets the cluster id of that copy, so that clients recognize
-                the triad and keep their seats.
+            copied: The `TableMeta` of this server's local copy of the seat table. It is used only
+                if etcd has no cluster id yet. The result then takes the copy's cluster id, so that
+                clients recognize the triad and keep their seats.
         """
         terms = sorted(self._history().items(), key=lambda item: item[1])
         dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
@@ -202,9 +210,11 @@ class Lineage(NamedTuple):
         return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
 
     def merged(self, other: Lineage, wall_s: float) -> TableMeta:
-        """Return the `TableMeta` of this seat table after the table ``other`` was added to it.
+        """Return the `TableMeta` to store in etcd after a local copy was written back to etcd.
 
-        ``other`` is the local copy from which a server has brought back seats that etcd lacked.
+        ``self`` describes etcd's seat table, and ``other`` the local copy. The result lists the
+        terms and the former masters of both, and has the older of their two cluster ids. ``wall_s``
+        is the present time, which is recorded for the warnings in the status.
         """
         history = dict(self.meta.history)
         for token, end in Lineage._history(other).items():
@@ -228,9 +238,10 @@ class Lineage(NamedTuple):
         )
 
     def _history(self) -> dict[str, list[int]]:
-        """Return the term and number of the last write of each term, by election token.
+        """Return the last write of each term, including the present term.
 
-        Unlike ``meta.history``, this includes the present term.
+        The result maps a term's election token to the term's number and the number of that write.
+        For example, ``{"a1b2": [4, 17]}`` says that the last write of term 4 is write 17.
         """
         last = (
             {self.last_write.token: [self.last_write.term, self.last_write.writes]}

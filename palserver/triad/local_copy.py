@@ -72,7 +72,7 @@ class LocalCopy:
         return Lineage().updated(dict(found))
 
     def rows(self) -> dict[str, bytes]:
-        """Return all rows of the seat table, including changes that are not on disk yet."""
+        """Return all etcd keys and values in the local copy, even those not yet on disk."""
         saved = {} if self._is_replaced else dict(self._db.execute("SELECT * FROM rows"))
         return {key: value for key, value in (saved | (self._unsaved or {})).items() if value}
 
@@ -83,9 +83,10 @@ class LocalCopy:
         self.update(rows)
 
     def update(self, rows: Mapping[str, bytes | None]) -> None:
-        """Write these changed rows to the file; None deletes a row.
+        """Write changes of the seat table to the local copy's file.
 
-        If the file cannot be written, the changes stay in memory, and a later call tries again.
+        ``rows`` maps etcd keys to their new values; None deletes a key. If the file cannot be
+        written, the changes stay in memory, and are written with a later update.
         """
         self.lineage = self.lineage.updated(rows)
         if self._unsaved is None:

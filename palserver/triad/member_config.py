@@ -98,24 +98,25 @@ def listen_address(host: str) -> str:
 
 
 def election_ms(lease_s: int) -> int:
-    """Return etcd's election timeout for a triad whose etcd leases last ``lease_s`` seconds.
+    """Return etcd's election timeout in milliseconds, for etcd leases of ``lease_s`` seconds.
 
-    That is how long etcd's members wait for their silent leader: 500 ms for an etcd lease of 3 s,
-    and 1,500 ms for 11 s. It grows with the etcd lease because a long etcd lease suggests a slow
-    network, and etcd needs a timeout of ten round trips between its members.
+    The timeout is how long etcd's members wait for a silent leader before they elect another. It is
+    500 ms for an etcd lease of 3 s, and 1,500 ms for one of 11 s.
     """
+    # A site that chooses a long etcd lease probably has a slow network. There the timeout must be
+    # longer too, since etcd needs it to be ten round trips between its members.
     return min(ELECTION_LIMIT_MS, ELECTION_MS * max(1, lease_s // 3))
 
 
 def new_leader_s(lease_s: int) -> float:
-    """Return the extra seconds of a failover if etcd's leader fails together with the master.
+    """Return how many seconds longer a failover takes if etcd's leader fails with the master.
 
-    etcd needs up to two of its election timeouts to elect a new leader, which then extends all etcd
-    leases by one more timeout. It takes another 0.5 s to remove an ended etcd lease.
-
-    The timeout follows from ``lease_s``, the length of an etcd lease. It counts as at least 1 s,
-    which is etcd's default. For example, a ``lease_s`` of 3 gives 3 * 1 + 0.5 = 3.5 s.
+    The result is three of etcd's election timeouts plus 0.5 s. The timeout is `election_ms` for an
+    etcd lease of ``lease_s`` seconds, but at least etcd's default of 1 s. For example, a
+    ``lease_s`` of 3 gives 3 * 1 + 0.5 = 3.5 s.
     """
+    # etcd needs up to two timeouts to elect a new leader, which then extends all etcd leases by one
+    # more timeout. It takes another 0.5 s to remove an etcd lease that has ended.
     return 3 * max(1.0, election_ms(lease_s) / 1000) + 0.5
 
 
@@ -166,7 +167,7 @@ def configuration_of(
 
 
 def as_yaml(configuration: Configuration) -> list[str]:
-    """Return the lines for ``etcd --config-file``."""
+    """Return an etcd member's settings as the lines of a YAML file for ``etcd --config-file``."""
     lines = []
     for name, value in configuration.items():
         if isinstance(value, Mapping):

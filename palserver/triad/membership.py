@@ -27,9 +27,9 @@ async def replace_lost_member(
 ) -> None:
     """When a machine is replaced, put its new etcd member ``own`` in place of the lost member.
 
-    ``members`` are the three etcd members that the license names. This returns when the etcd
-    cluster waits for ``own`` to start, and can be repeated after an interruption. ``say`` is called
-    with a message for each step. Raises PalError.
+    ``members`` are the three etcd members that the license names. This only changes etcd's list of
+    members; the caller must then start ``own``. It is safe to run again after an interruption.
+    ``say`` is called with a message for each step. Raises PalError.
     """
     own_url = own.url(for_peers=True)
     staying = {each.url(for_peers=True) for each in members} - {own_url}
@@ -57,11 +57,13 @@ async def replace_lost_member(
 
 
 def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]) -> str:
-    """Return a warning if both other machines of an etcd member were replaced, or else "".
+    """Return a warning if the two other machines in ``member``'s etcd cluster were both replaced.
 
-    ``listed`` is the cluster as ``member`` knows it, and ``members`` are the members that the
-    license names. etcd needs a quorum to admit a new member, and one member alone has none. So the
-    warning tells the administrator how to set up etcd anew.
+    Such a member is alone, so it has no quorum and cannot admit the new machines. The warning tells
+    the administrator how to set up etcd anew. Without this fault, the result is empty.
+
+    ``listed`` is the list of etcd members that ``member`` has reported. ``members`` are the etcd
+    members that the present license names.
     """
     named = {each.url(for_peers=True) for each in members}
     with suppress(LookupError, TypeError):
@@ -74,10 +76,11 @@ def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]
 
 
 def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
-    """Return the entry in etcd's list of members that is not one of the two members that stay.
+    """Return the entry in etcd's list of members (``listed``) for the machine being replaced.
 
-    ``staying`` has the URLs of those two. The result is None if the list has no third entry. Raises
-    ConfigError if it lacks one of the two, or has more than three.
+    ``staying`` has the URLs of the two etcd members that are not replaced. The result is the
+    remaining entry, or None if there is none. Raises ConfigError if ``listed`` lacks one of the two
+    staying members, or has more than three entries.
     """
     rest = [each for each in listed if staying.isdisjoint(each["peerURLs"])]
     if len(listed) - len(rest) != len(staying) or len(rest) > 1:
@@ -91,7 +94,10 @@ def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
 
 
 async def _check_lost(etcd: Etcd, member: Json) -> None:
-    """Raise ConfigError if the etcd member to be removed still answers, even with an error."""
+    """Make sure that an etcd ``member`` is down, before it is removed from the cluster.
+
+    Raises ConfigError if the member answers a request, even with an error message.
+    """
     for url in member.get("clientURLs", ()):
         answer = await etcd.ask(url, "maintenance/status", {}, etcd.timeout_s)
         if not isinstance(answer, EtcdError) or answer.code:

@@ -161,7 +161,10 @@ class TriadNode(Node):
         return super().call(call)
 
     def held(self) -> Iterable[SeatRecord]:
-        """Return one seat record for each checkout. A standby takes them from its replica."""
+        """Return one seat record for each checkout that holds seats now.
+
+        The master uses its own seat table, and a standby its replica of the table in etcd.
+        """
         return super().held() if self.master else self.store.held()
 
     def in_use(self, feature: str) -> int:
@@ -171,8 +174,8 @@ class TriadNode(Node):
     async def run(self) -> None:
         """Serve whenever this server is elected, until `stop` is called.
 
-        The connection to etcd stays up until the last answer has been sent, and the usage history
-        has been copied once more.
+        After `stop`, the server sends its remaining answers to clients, and copies its usage
+        history to etcd a last time. Only then does it stop polling etcd.
         """
         working = asyncio.create_task(self.store.run())
         working.add_done_callback(lambda _: self.stop())
@@ -195,7 +198,10 @@ class TriadNode(Node):
         return heard_conditions(self.store) | super().conditions()
 
     async def share_condition(self) -> None:
-        """Keep this server's health and warnings in etcd for all consoles, until cancelled."""
+        """Publish this server's health and warnings in etcd every second, until cancelled.
+
+        The consoles of the other two servers read them from there.
+        """
         while True:
             await tell_condition(self.store, self.conditions()[self.name])
             await asyncio.sleep(TELL_S)
@@ -241,11 +247,12 @@ class TriadNode(Node):
         return session.renewed_at + 0.4 * session.lease_s < clock.elapsed_s() < session.valid_until
 
     def follow_roster(self) -> None:
-        """Update the servers' roles and ports after a read of etcd, and log who comes and goes.
+        """Update the servers' roles and ports after a read of etcd, and log who starts or stops.
 
-        The license alone is not enough for two reasons. If the servers' licenses have the SERVER
-        lines in different orders, the roles follow the alphabet. And a server whose SERVER line has
-        no port takes any free default port.
+        The roles and ports can differ from those in this server's license. If the three licenses
+        list the SERVER lines in different orders, the roles go by the alphabetical order of the
+        host names. If a SERVER line has no port, that server picks a free port and reports it
+        through etcd.
         """
         roster = self.store.roster
         if roster.own.servers == self.store.own.servers:
@@ -270,7 +277,10 @@ class TriadNode(Node):
         self._follow_store()
 
     def _log_links(self) -> None:
-        """As master, log the servers that come and go, in the words of FLEXnet's debug log."""
+        """Log which other servers this master has gained or lost contact with.
+
+        The lines are worded as in FLEXnet's debug log, such as "Lost connection to lic2".
+        """
         store = self.store
         present = {each.name for each in store.roster.peers if store.view().quorum}
         for name in sorted(self._connected - present):

@@ -1,8 +1,9 @@
 """Run the etcd member of this machine for as long as the server runs: ``--with-etcd``.
 
-A member with data just starts. A member without data either *founds* the cluster together with the
-other two, or *joins* their running cluster in the place of a lost member. It asks the others which
-is the case. If they do not answer, it starts as a founder, and checks later that this was right.
+If the etcd member has data from an earlier run, it is simply started. Otherwise the server asks the
+other two members whether they already have a cluster. If so, the member *joins* that cluster in the
+place of a lost member. If not, it *founds* a new cluster together with them. If they do not answer,
+it starts as a founder, and starts over if they turn out to have a cluster.
 
 etcd reads the certificates that it trusts only at its start, so it is restarted when the public
 keys on the SERVER lines change.
@@ -146,10 +147,10 @@ class OwnMember:
         return [each.url() for each in self._peers]
 
     def admit(self, files: Files) -> None:
-        """Make this machine's etcd member trust only the public keys of the license in ``files``.
+        """Make this machine's etcd member trust the servers of a newly read license, and no others.
 
-        These are the keys on the SERVER lines. The etcd process is then restarted, since it reads
-        what it trusts only at its start.
+        ``files`` has that license, whose SERVER lines give the public keys to trust. A background
+        task then restarts the etcd process, since etcd reads its certificates only at its start.
         """
         own, named = configuration.find_members(self._settings, files)
         self._own = replace(self._own, key=own.key)
@@ -186,11 +187,11 @@ class OwnMember:
             await asyncio.sleep(HANDSHAKE_S)
 
     async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
-        """Return a warning for each etcd member whose two partner machines have been replaced.
+        """Check for each etcd member whether both other machines of its cluster were replaced.
 
-        Such a member is alone in its old cluster, and can never reach a quorum again. The list has
-        an empty text for each member without that fault. Nothing is checked, and the list is empty,
-        if this machine's etcd member has a quorum.
+        Such a member is alone in its old cluster, and can never reach a quorum again. The result
+        has one text for each of the three members: a warning, or "" if the member is fine. If this
+        machine's etcd member has a quorum, the check is skipped and the result is ``[]``.
         """
         members = self.members
         etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=tls)
@@ -207,7 +208,11 @@ class OwnMember:
         self._alerts[:] = [*self._distrust, *faults]
 
     async def _keep_running(self) -> None:
-        """Start the member again whenever it ends, with growing pauses, and warn of the cause."""
+        """Run this machine's etcd process, and restart it whenever it ends, until cancelled.
+
+        Each failure causes a warning that says why the process ended. While the process keeps
+        failing, the pause before the restart doubles, up to 10 s.
+        """
         pause_s = POLL_S
         while True:
             began = clock.elapsed_s()
@@ -350,7 +355,10 @@ class OwnMember:
         return True
 
     def _configure(self, *, joins: bool) -> list[str]:
-        """Write etcd's configuration and certificates, and return the command that starts it."""
+        """Write etcd's configuration file and certificates; return the command that starts etcd.
+
+        With ``joins``, the etcd member enters a running cluster instead of founding a new one.
+        """
         make_private_directory(self._folder)
         if self._credentials:
             ca = _write_changed(self._folder / "anchors.pem", self._credentials.anchors)
@@ -436,9 +444,11 @@ def _is_founder(member: Json) -> bool:
 
 
 def _refusal_alerts(host: str, said: str) -> list[Alert]:
-    """Return a warning if etcd has refused other members for connecting from a wrong address.
+    """Return a warning if the etcd member on ``host`` has refused another member's IP address.
 
-    ``said`` is the text of the log of the member on ``host``.
+    etcd refuses a member that connects from an address which does not match the host in that
+    member's certificate. ``said`` is the part of etcd's log to search for such refusals. The list
+    is empty if there are none.
     """
     # Where a machine's own name is a loopback address, a member refuses itself. That is no fault.
     addresses = sorted(each for each in set(_find_refused(said)) if not is_loopback(each))

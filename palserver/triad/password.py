@@ -1,4 +1,7 @@
-"""Pass the console's password to each server that joins, since it may have missed a change."""
+"""Send the console's password to each server of the triad that starts.
+
+The password may have been changed while that server was down.
+"""
 
 from __future__ import annotations
 

@@ -85,9 +85,12 @@ class PrefixFinder:
     async def find(self, own: Presence, cluster: str) -> str:
         """Return the key prefix in etcd that this server should use now.
 
-        Until this server has met another server of its triad, it searches all prefixes every few
-        seconds, because the others may have started later and chosen another prefix. ``own``
-        describes this server, and ``cluster`` is the cluster id in its local copy.
+        A server that is alone may have chosen another prefix than its two partners, which started
+        later. So until it has met one of them, this method searches all prefixes in etcd every few
+        seconds. After that it returns the prefix that is in use.
+
+        ``own`` describes this server, and ``cluster`` is the cluster id in its local copy. The
+        search recognizes the triad's data by them.
         """
         prefix = self._etcd.prefix
         if prefix is not None and (self._has_met or clock.elapsed_s() < self._look_at):
@@ -120,10 +123,8 @@ class PrefixFinder:
                 await asyncio.to_thread(write_json, self._path, members)
 
     async def _list_folders(self) -> list[str]:
-        """Return the key prefix of each triad that has data in etcd, such as ``/palserver/acme/``.
-
-        It reads only one etcd key under each prefix, since there may be many thousands.
-        """
+        """Return each triad's key prefix that is in use in etcd, such as ``/palserver/acme/``."""
+        # Only one etcd key is read under each prefix, since a triad may have many thousands.
         root = self._etcd.below(ROOT)
         folders = list[str]()
         request = root.keys("") | {"limit": 1, "keys_only": True}
@@ -174,10 +175,12 @@ class PrefixFinder:
     async def _is_running(self, lease: int) -> bool:
         """Return whether the server with this etcd lease has renewed it in the last 5 s.
 
-        This tells a running server from a killed one, whose etcd keys can stay for minutes. When
-        another vendor's triad has just been killed on the same machines and ports, its servers
-        would otherwise pass for this triad's, and this triad would take over the wrong seat table.
+        A killed server still appears in etcd until its etcd lease ends, which can take minutes.
+        This check tells it from a running server.
         """
+        # Suppose that another vendor's triad was just killed on the same machines and ports. Its
+        # servers have the same ids as this triad's. If they counted as running, this server would
+        # choose their key prefix, and take over the wrong seat table.
         answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         left_s = int(answer.get("TTL", 0))
         return left_s >= 0 and int(answer.get("grantedTTL", 0)) - left_s < LOOK_S

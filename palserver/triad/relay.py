@@ -45,7 +45,11 @@ class Relay:
 
     @property
     def is_answering(self) -> bool:
-        """Whether a command from another server is running here, or its answer is still unread."""
+        """Whether this server is busy with an administrator's command that another has passed on.
+
+        That lasts from the start of the command until the other server has fetched the answer from
+        etcd.
+        """
         return bool(self._answering) and self._store.view().quorum
 
     async def ask(
@@ -77,7 +81,11 @@ class Relay:
         return outcomes
 
     async def _wait_for(self, server: str, name: str) -> Any:
-        """Return a server's answer to the request ``name``; None if the server is gone."""
+        """Wait until ``server`` has written its answer to a command to etcd, and return the answer.
+
+        ``name`` is the random id under which the command was sent. The result is None if that
+        server is down, or stops before it answers.
+        """
         etcd = self._etcd
         while server in self._store.roster.others:
             await asyncio.sleep(POLL_S)
@@ -88,7 +96,10 @@ class Relay:
         return None
 
     def answer_new(self) -> None:
-        """Start to execute each command that has newly appeared in etcd for this server."""
+        """Start a task for each new administrator's command that was passed on to this server.
+
+        The commands are found among the etcd keys that this server has last read.
+        """
         entries = self._store.session.entries
         self._answering = {
             key: task for key, task in self._answering.items() if key in entries or not task.done()

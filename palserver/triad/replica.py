@@ -79,8 +79,9 @@ class Replica:
     async def follow(self, on_progress: Callable[[], None]) -> None:
         """Catch up with the seat table in etcd, and then apply each change as it happens.
 
-        ``on_progress`` is called after each step. This returns if changes were missed, or if etcd
-        has lost writes. The caller must then call it again.
+        ``on_progress`` is called whenever the replica has been brought up to date. The method
+        returns early if the replica has missed a change, or if etcd has lost writes that the
+        replica has. The caller must then run it again.
         """
         async with self._in_use:
             if not (await self._can_resume() or await self._load()):
@@ -96,15 +97,16 @@ class Replica:
                     on_progress()
 
     async def _can_resume(self) -> bool:
-        """Whether this replica can go on following etcd without loading the whole table again.
+        """Return whether the replica can follow etcd's changes again without a full reload.
 
-        This is asked when the stream of changes from etcd was interrupted. The stream can go on
-        from a revision at which etcd had exactly the table that is in memory. Two revisions are
-        tried: etcd's present one, and the last one that this replica has seen.
-
-        The id of the table's last write must match at that revision. The revision number alone
-        proves nothing, since an etcd that was restored from a backup uses the same numbers again.
+        This is asked after the stream of changes from etcd was interrupted. A new stream must begin
+        at a revision at which etcd's seat table had the same last write as the replica. If there is
+        such a revision, it is noted and the result is True. Otherwise the table in memory is
+        discarded.
         """
+        # Two revisions are tried: etcd's present one (0), and the last one that the replica has
+        # seen. The ids of the last writes are compared, because the revision number alone proves
+        # nothing: an etcd that was restored from a backup uses the same numbers again.
         etcd = self._etcd
         for revision in (0, self._revision) if self.stored else ():
             try:
@@ -122,10 +124,10 @@ class Replica:
         return False
 
     async def _load(self) -> bool:
-        """Load the seat table from etcd into memory and the local copy. Return whether it did.
+        """Load the seat table from etcd into memory and into the local copy; True on success.
 
-        It loads nothing if the local copy has writes that etcd lacks. The copy may be the last
-        record of those grants, and must first be written back to etcd.
+        If etcd has lost writes that the local copy still has, nothing is loaded and the result is
+        False. Loading would overwrite what may be the only record of those writes.
         """
         etcd = self._etcd
         lineage = lineage_of(etcd.entries(await etcd.read(etcd.keys(LAST_WRITE), etcd.keys(META))))
@@ -175,36 +177,38 @@ class Replica:
                 raise
 
     def expect_repair(self, found: WriteId, token: str) -> None:
-        """Remember the ``token`` of an election that only serves to write lost seats back to etcd.
+        """Note that this server is about to take the master key to write its local copy to etcd.
 
-        When etcd has lost data, a server takes the master key and overwrites etcd's seat table with
-        its local copy. If that is interrupted, the next attempt finds the election as a write that
-        the copy lacks. The remembered token shows that this write changed no seat, so that the
-        table may still be overwritten.
+        Taking the master key is itself a write to etcd's seat table, and the local copy lacks that
+        write. If the server is interrupted and tries again, etcd would thus seem to have seats that
+        the copy lacks. This method remembers the election ``token``, so that `_is_ahead_of` can
+        ignore the writes of the interrupted attempt.
 
-        ``found`` is etcd's last write before the election. Call this before the election is sent,
-        since etcd may store the election even if no answer arrives.
+        ``found`` is etcd's last write before the election. The token is remembered only if the
+        local copy may replace the table as of that write.
         """
+        # This must run before the election is sent, since etcd may store the election even if no
+        # answer arrives.
         if self._is_ahead_of(found):
             self._repairs.append(token)
 
     def _is_ahead_of(self, found: WriteId) -> bool:
-        """Whether the local copy has all that etcd has, so that it can replace etcd's seat table.
+        """Return whether the local copy has all of etcd's writes, and may overwrite etcd's table.
 
-        This is asked when etcd has lost data, as after a restore from a backup. ``found`` is etcd's
-        last write. If the answer is False, the two tables are merged instead. That is worse, since
-        seats that were returned after the backup can stay taken.
-
-        One kind of write may be missing from the copy: this server's own election in an earlier,
-        interrupted attempt to write the copy back. Such a write has changed no seat.
+        This is asked when etcd has lost data, as after a restore from a backup. ``found`` is the
+        last write that etcd has. If the result is False, the caller adds the copy's seats to etcd's
+        seats instead of replacing them.
         """
+        # Replacing is better than adding, after which seats that were returned since the backup can
+        # stay taken. ``_repairs`` has the tokens of this server's own interrupted attempts to write
+        # the copy back. Their writes have added nothing that the copy lacks.
         return self.lineage.contains(found) or found.token in self._repairs
 
     async def repair(self, found: WriteId, lineage: Lineage, fence: Json) -> None:
         """Write to etcd the seats that it has lost, and that the local copy still has.
 
-        The copy replaces an older state of the same table. If the copy and etcd each have writes
-        that the other lacks, the two are merged.
+        If etcd only has an older state of the local copy's seat table, the copy replaces it. If
+        each has writes that the other lacks, the copy's seats are added to etcd's seats.
 
         Args:
             found: The last write to etcd's seat table before this server took the master key in
@@ -286,7 +290,11 @@ def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
 
 
 def lineage_of(entries: Mapping[str, Entry]) -> Lineage:
-    """Return which writes a seat table has, according to these keys that were read from etcd."""
+    """Return a seat table's `Lineage`, which says which writes the table has.
+
+    ``entries`` are keys and values that were read from etcd. Two of them are used: the id of the
+    table's last write, and its `TableMeta`.
+    """
     return Lineage().updated(_values(entries))
 
 

@@ -51,9 +51,9 @@ Rows = dict[str, bytes | None]
 class StoredTable:
     """A seat table in memory that converts between seat records and *rows*: etcd keys with values.
 
-    It has only the changes that etcd has stored or that are on their way to etcd. The master makes
-    its decisions on a separate table, which gets each change earlier. In all methods, ``now`` is a
-    reading of `clock.elapsed_s`.
+    It holds the seats as etcd stores them, including a write that is under way. It is not the table
+    on which the master decides checkouts, which also has grants that still wait to be written. In
+    all methods, ``now`` is a reading of `clock.elapsed_s`.
     """
 
     def __init__(self) -> None:
@@ -87,10 +87,11 @@ class StoredTable:
     def write(
         self, records: Sequence[Record], write_id: WriteId, now: float, *, dead_s: float
     ) -> Rows:
-        """Apply changed seat records to the table, and return the etcd keys and values to write.
+        """Apply the master's changed ``records``, and return the changes to write to etcd.
 
-        The ids of returned checkouts are kept in etcd for ``dead_s`` seconds. The result also
-        deletes some etcd keys with ids that are older than that.
+        The result maps etcd keys to their new values, or to None for a deletion. The ids of newly
+        returned checkouts go into one etcd key, which is named after ``write_id``. The result may
+        also delete earlier keys of that kind, once they are ``dead_s`` seconds old.
         """
         changed: dict[str, None] = {}
         dead = []
@@ -121,7 +122,12 @@ class StoredTable:
         return rows
 
     def _count_dead(self, key: str, size: int, now: float) -> None:
-        """Note that the etcd key ``key`` lists ``size`` returned checkouts; 0 if it was deleted."""
+        """Update the count of returned checkouts whose ids are stored in etcd.
+
+        ``key`` is an etcd key with a list of such ids, and ``size`` is the length of that list. A
+        ``size`` of 0 means that the etcd key was deleted. ``now`` is noted, so that the etcd key
+        can be deleted when it is old.
+        """
         self._dead_count += size - self._dead.pop(key, (now, 0))[1]
         if size:
             self._dead[key] = now, size
@@ -176,8 +182,8 @@ def _pieces(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
 def split_rows(rows: Rows) -> Iterator[Rows]:
     """Split changes to etcd keys into parts that are small enough for one write to etcd.
 
-    Deletions come first. When a seat has passed from one checkout to another, etcd thus never has
-    it under both checkouts at once.
+    Deletions come first. Suppose that a seat has passed from checkout A to checkout B. A's etcd key
+    is then deleted no later than B's is written, so etcd never shows two holders of the seat.
     """
     part: Rows = {}
     size = 0
@@ -201,20 +207,19 @@ def changes_to_merge(
 ) -> Rows:
     """Return the changes that add the seats of a local ``copy`` to the table ``stored`` in etcd.
 
-    This is used when the copy and etcd each have writes that the other lacks.
+    This is used when the copy and etcd each have writes that the other lacks. Programs may be using
+    the seats of either table, so the holders of both are kept, even if that exceeds the license. If
+    both tables use the same seat number, the copy's holder gets another number. The master then
+    grants no seat of an overfull pool until enough have been returned.
 
-    Programs may be using the seats of both tables, so all holders are kept. If both tables gave
-    away the same seat number, the copy's holder gets another number. More seats than are licensed
-    may then be in use, and nothing is granted until enough have been returned.
+    A checkout that one table holds is dropped if the other table has recorded its return.
 
-    A checkout that either table knows as returned is dropped. Otherwise a copy that was made just
-    before a return would bring the returned seat back.
-
-    ``is_foreign`` says that the copy is from another cluster, such as a former single server. A
-    return in the copy then frees no seat in etcd. And a borrowed seat in the copy is kept even if
-    etcd knows it as returned, because a client keeps its loan until the cluster that lent the seat
-    has confirmed the return.
+    ``is_foreign`` says that the copy is from another cluster, such as a former single server. In
+    that case no checkout in etcd is dropped, and no borrowed seat in the copy is dropped.
     """
+    # Returned checkouts are dropped, or a copy from just before a return would bring the seat back.
+    # But a foreign copy's borrowed seat stays even if etcd has recorded its return: a client keeps
+    # its loan until the cluster that lent the seat has confirmed the return.
     returned: Rows = {} if is_foreign else dict.fromkeys(_returned(stored, copy))
     known = StoredTable()
     known.read({key: value for key, value in stored.items() if key not in returned}, FRESH, 0.0)
@@ -250,9 +255,9 @@ def _lengthened(
 ) -> Iterator[tuple[str, bytes | None]]:
     """Find the checkouts that have a longer ttl in the local ``copy`` than in etcd (``stored``).
 
-    Yields the etcd key of each, and its value with the longer ttl. The client may have been told
-    the longer ttl. A master that waited only for the shorter ttl would free a seat that is still in
-    use.
+    For each, this yields its etcd key and a new value with the longer ttl. The client may have been
+    told the longer ttl, and use its seat for that long without a renewal. With the shorter ttl, the
+    master could free the seat while it is still in use.
     """
     for key, value in stored.items():
         if key.startswith(HELD) and copy.get(key, value) != value:

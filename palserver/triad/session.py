@@ -1,8 +1,10 @@
-"""A server's etcd lease, and the keys in etcd that vanish when that lease ends.
+"""A server's etcd lease, and the etcd keys that are attached to it.
 
-One etcd key tells the other servers that this server runs. On the master, the master key is a
-second one. This module also works out when a master that has lost the master key has surely stopped
-serving. `Election` decides what to do with that knowledge.
+Each server attaches an etcd key that tells the other servers that it is running. The master also
+attaches the master key. etcd deletes both when the etcd lease ends.
+
+A master may go on serving for a moment after its master key is gone. This module also computes when
+it has surely stopped, so that `Election` knows when another server may take over.
 """
 
 from __future__ import annotations
@@ -48,14 +50,15 @@ It tells the standbys, which may have seen the etcd lease about to end, that it 
 class LastSecond(NamedTuple):
     """A standby's note that the master's etcd lease had less than a second left.
 
-    If the master key then vanishes, the standby knows that the etcd lease has run out. It can take
-    over when that second is over, instead of waiting for the length of a whole etcd lease.
+    If the master key vanishes after that, the master cannot serve beyond that second. So the
+    standby may take over when the second is over. Without this note, it would have to wait for the
+    full length of an etcd lease.
 
     Attributes:
         token: The election token of that master.
-        late_renewal: The revision at which the etcd key `LATE_RENEWAL` had last changed when the
-            note was made. A master writes that key when it renews in the last second, so a later
-            change makes this note invalid.
+        late_renewal: The revision of the etcd key `LATE_RENEWAL` when the note was made. A master
+            that still renews its etcd lease in the last second writes that key. So if the key's
+            revision has changed since, the note no longer holds.
         asked_at: When the standby asked etcd for the time left.
         ends_by: The time by which the master's etcd lease has ended, unless it was renewed.
     """
@@ -119,12 +122,14 @@ class EtcdSession:
 
     @property
     def valid_until(self) -> float:
-        """The time until which the etcd lease surely lasts, even if etcd's clock runs faster.
+        """The time until which this server's etcd lease surely lasts.
 
-        With an etcd lease of 3 s and a renewal that was sent at 100.0, this is 102.85. It counts
-        from the sending, because etcd starts its timer later than that, however long the request or
-        the answer was on its way.
+        It is 95 % of the etcd lease's length after the last confirmed renewal was sent. For an etcd
+        lease of 3 s and a renewal sent at 100.0, that is 102.85. The other 5 % allow for a clock
+        that runs faster in etcd than on this server.
         """
+        # The time counts from the sending, because etcd cannot have restarted its timer before
+        # then, however long the request or the answer was on its way.
         return self.renewed_at + LEASE_SHARE * self.lease_s
 
     @property
@@ -145,12 +150,12 @@ class EtcdSession:
     async def renew(self, lease_s: int, *, may_write: bool = True) -> None:
         """Keep this server's etcd lease alive, or take a new etcd lease if the old one has ended.
 
-        ``lease_s`` is the length to ask for. `valid_until` advances only when the next `read` has
-        confirmed the renewal.
+        ``lease_s`` is the length to ask for. The server relies on the renewal only after the next
+        `read`, which shows whether the answer came from etcd's present leader.
 
-        When a master renews in the last second of its etcd lease, the standbys may expect the etcd
-        lease to end. So the master also writes the etcd key `LATE_RENEWAL`, to tell them that it
-        goes on. That write is skipped if ``may_write`` is false, as when etcd is out of space.
+        If this server is master and its etcd lease was about to end, the standbys may be preparing
+        to take over. So it also writes the etcd key `LATE_RENEWAL`, which tells them not to.
+        ``may_write=False`` skips that write, for when etcd is out of space.
         """
         sent_at = clock.elapsed_s()
         answer = (
@@ -211,12 +216,13 @@ class EtcdSession:
         )
 
     async def announce(self, own: Presence) -> None:
-        """Write the etcd key that tells the other servers that this one runs, if it is outdated.
+        """Write this server's description ``own`` to etcd, so that the others see that it runs.
 
-        When that key exists but is attached to another etcd lease, it is normally left over from
-        this server's previous run, and is replaced. If that happens again after this process has
-        written the key, a second process is using the same SERVER line. This process then sets
-        ``has_twin`` and does not write, or the two would overwrite each other for ever.
+        Nothing is written if etcd already has this description under this server's etcd lease.
+
+        If another process has overwritten the description since this process wrote it, two
+        processes are running with the same SERVER line. This one then sets ``has_twin`` and does
+        not write, or the two would overwrite each other for ever.
         """
         key = SERVERS + own.server
         value = own.encode()
@@ -233,10 +239,11 @@ class EtcdSession:
     # --- the master key ---------------------------------------------------------------------------
 
     async def observe_master(self, token: str) -> None:
-        """Ask etcd how long the master's etcd lease lasts, and note if less than a second is left.
+        """Ask etcd how much time the master's etcd lease has left, and remember if it is under 1 s.
 
-        ``token`` is that master's election token. The note lets this server take over sooner after
-        a crash of the master.
+        ``token`` is that master's election token. If the master has crashed, this server then knows
+        when the etcd lease runs out, and may take over at that time. Otherwise it would have to
+        wait for the full length of an etcd lease after the master key has vanished.
         """
         asked_at = clock.elapsed_s()
         seen = self._last_second
@@ -257,9 +264,10 @@ class EtcdSession:
 
     @property
     def _late_renewal(self) -> int:
-        """The revision at which a master last renewed its etcd lease in its last second, or 0.
+        """The revision at which the etcd key `LATE_RENEWAL` was last written; 0 if it never was.
 
-        A master writes the key `LATE_RENEWAL` then, to tell the standbys that it is still alive.
+        A master writes that key when it renews an etcd lease that had under a second left. A new
+        revision thus tells the standbys that the master's etcd lease does not run out after all.
         """
         return self.entries[LATE_RENEWAL].changed if LATE_RENEWAL in self.entries else 0
 
@@ -303,11 +311,11 @@ class EtcdSession:
         return self.entries[RELEASED].value.decode() if RELEASED in self.entries else ""
 
     async def elect(self, server: str, found: Lineage, lineage: Lineage) -> bool:
-        """Take or keep the master key, and store the start of a term. Return whether that worked.
+        """Try to make this server the master of a new term, and return True if it has won.
 
-        etcd does both only if nobody has changed the master key or the seat table since this server
-        last read them. So only one of two candidates wins, and a candidate loses if the table has a
-        grant that the candidate has not seen.
+        One etcd transaction writes the master key and the new term. It succeeds only if nobody has
+        changed the master key or the seat table since this server last read them. So only one of
+        two candidates wins, and a candidate loses if the table has a grant that it has not seen.
 
         Args:
             server: The id of this server, which goes into the master key.
@@ -330,11 +338,11 @@ class EtcdSession:
         return self.holds_key and lineage_of(self.entries).last_write == lineage.last_write
 
     async def release(self) -> None:
-        """Give up the master key, and let the next master begin without a wait.
+        """Delete the master key, and record in etcd that this server has stopped serving.
 
-        This server must have stopped serving. The request takes effect only if the master key is
-        unchanged. So when the request is delayed until another server is master, it does not delete
-        that server's master key.
+        The next master can then begin at once, so the caller must really have stopped serving. etcd
+        executes the request only if the master key is unchanged since this server's last read. A
+        delayed request therefore cannot delete the master key of a later master.
         """
         if self.holds_key or MASTER not in self.entries:
             etcd = self._etcd

@@ -42,8 +42,8 @@ class SnapshotResetDetector:
     old term. Running programs have seen a higher term, so they ignore the master's answers and keep
     asking. This class looks for such requests, and provides a warning for the status.
 
-    ``copied`` describes the server's local copy of the seat table at startup. Only its cluster id
-    is used.
+    ``copied`` describes the server's local copy of the seat table at startup. The detector reports
+    nothing while the triad has another cluster id than that copy.
     """
 
     def __init__(self, copied: Lineage) -> None:

@@ -36,10 +36,11 @@ _find_go_minor = re.compile(r"Go Version: go1\.(\d{1,4})").search
 
 
 class Running(NamedTuple):
-    """The version of the etcd program that a member runs, and the version of its cluster.
+    """The two version numbers that a running etcd member reports.
 
-    The cluster's version is normally the lowest minor version that any of its members runs. A
-    version that is unknown is empty.
+    ``member`` is the version of its etcd program. ``cluster`` is the version at which the whole
+    etcd cluster works, which is normally the lowest minor version among its members. Either is
+    empty if it is unknown.
     """
 
     member: str
@@ -47,7 +48,7 @@ class Running(NamedTuple):
 
 
 def version_in(text: object) -> str:
-    """Return the first version of three numbers in a text; empty if it has none."""
+    """Return the first version number, such as ``3.5.18``, in ``text``; empty if it has none."""
     found = _find_version(str(text))
     return found[0] if found else ""
 
@@ -114,7 +115,7 @@ def explain_ed25519(description: str) -> str:
 
 
 def program_version(program: Path) -> str:
-    """Return the version of an etcd program; empty if it does not tell. Blocks."""
+    """Run ``etcd --version``, and return the version number; empty if that fails. Blocks."""
     return version_in(describe_program(program).partition("\n")[0])
 
 
@@ -130,10 +131,10 @@ def describe_program(program: Path) -> str:
 
 
 async def ask_peers(members: Iterable[Member], tls: ssl.SSLContext) -> dict[str, Running]:
-    """Return the versions of etcd that these members run, by name, for those that answer.
+    """Ask these etcd ``members`` for their versions, and return the answers by member name.
 
-    It asks at the port that members use among themselves. That port answers from the start, while
-    the port for clients answers only after a first quorum.
+    A member that does not answer is left out. The request goes to the port that etcd members use
+    among themselves, because the port for clients is silent until etcd has first had a quorum.
     """
     found: dict[str, Running] = {}
 
