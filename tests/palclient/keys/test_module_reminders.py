@@ -139,6 +139,7 @@ def test_the_end_of_the_program_comes_first_and_names_an_earlier_module(computer
 @pytest.mark.usefixtures("paid")
 @pytest.mark.parametrize("days, is_told", [(31, True), (120, True), (121, False)])
 def test_a_module_that_has_ended_can_be_renewed_for_a_while(computer, days, is_told):
+    computer.shop = lambda _: computer.local.issue("F")
     computer.move_clock(days * DAY)
     page = read_window(computer)
     assert (page.icon, page.default, computer.reminders) == ("success", Action.CLOSE, [])
@@ -161,6 +162,38 @@ def test_no_module_is_told_of_on_a_trial_or_without_renewal(computer, case):
         computer.product = computer.make_product(renews=False)
         sell(computer, F=None, G=3)
     assert ("G" in read_window(computer).heading, computer.reminders) == (False, [])
+
+
+@pytest.mark.parametrize("case", ["higher version", "trial line", "far from its end"])
+def test_other_dated_lines_are_not_told_of(computer, case):
+    issue = computer.local.issue
+    answer = issue("F") + issue("F", version="2.0", days=3)
+    if case == "trial line":
+        answer = issue("F") + computer.local.write_trial("G", days=3).read_text()
+    elif case == "far from its end":
+        answer = issue("F", days=60) + issue("G", days=30)
+    computer.shop = lambda _: answer
+    computer.activate()
+    page = read_window(computer)
+    assert (page.icon, len(page.facts), computer.reminders) == ("success", 1, [])
+
+
+def test_a_renewed_module_does_not_take_the_page_from_a_user_who_types(computer, paid):
+    computer.move_clock(26 * DAY)
+    (program := computer.start()).press(Action.ENTER_LICENSE)
+    computer.shop = paid
+    computer.wait(HOUR, step=HOUR)
+    assert (program.window.page.state, len(computer.calls)) == (State.OWN_LICENSE, 2)
+
+
+@pytest.mark.usefixtures("paid")
+def test_an_open_window_does_not_read_the_keys_at_each_step(computer, monkeypatch):
+    computer.move_clock(26 * DAY)
+    program, reads = computer.start(), []
+    monkeypatch.setattr(Work, "find_modules", lambda *_: reads.append(1) or ())
+    computer.move_clock(5)
+    program.step()
+    assert reads == [1]
 
 
 def test_an_open_reminder_tells_of_the_latest_answer_of_the_shop(computer):
