@@ -194,12 +194,16 @@ def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     """Return the status of one node of the triad that most of the answering nodes belong to.
 
     A wrong SERVERNAME may mix servers of several triads. If two triads have equally many answering
-    nodes, a node that knows a master is preferred. The result is None if no node has answered.
+    nodes, a node that knows a master is preferred, and then one that has ever had a master: after
+    two machines have lost their data, the survivor stands for the triad. The result is None if no
+    node has answered.
     """
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)
     return max(
-        answers, key=lambda node: (sizes[node.cluster], node.master is not None), default=None
+        answers,
+        key=lambda node: (sizes[node.cluster], node.master is not None, bool(node.term)),
+        default=None,
     )
 
 

@@ -87,6 +87,18 @@ UNKNOWN = replace(SILENT, outcome="name unknown")
             [node(PRIMARY), node(SECONDARY), replace(node(TERTIARY, "two"), state="no_quorum")],
             [(Mismatch.OTHER_TRIAD, 2, "3@c has not joined this triad, and has no quorum")],
         ),
+        # Two machines have lost their data. The survivor is not the one that must join.
+        (
+            "1@a,2@b,3@c",
+            [
+                replace(node(role, role.value), state="no_quorum", term=term)
+                for role, term in zip(ROLES, (0, 0, 4), strict=True)
+            ],
+            [
+                (Mismatch.OTHER_TRIAD, 0, "1@a has not joined this triad, and has no quorum"),
+                (Mismatch.OTHER_TRIAD, 1, "2@b has not joined this triad, and has no quorum"),
+            ],
+        ),
         (
             "9@x,2@b,3@c",
             [
