@@ -89,6 +89,11 @@ class Health:
             f" second one, or repair the network between them. {self.recipe}"
         )
         if any("no leader" in str(each) for each in (failure, *errors)):
+            # If this machine's member is one of the missing two, its fault has the remedy. The
+            # general advice would send the administrator to the network, or to a new etcd.
+            own = self._statuses.get(self.own_url)
+            if isinstance(own, EtcdError) and not own.code and (faults := self.member_faults()):
+                return f"etcd has no quorum. {faults[0]}"
             return no_quorum
         if errors and len(errors) == len(self._statuses) and not any(each.code for each in errors):
             if faults := self.member_faults():

@@ -97,6 +97,17 @@ def test_the_cause_of_an_outage(own, faults, start, has_recipe):
     assert (TWO_LOST in health.cause) is has_recipe
 
 
+@pytest.mark.parametrize("is_own_down", [True, False])
+def test_a_lost_quorum_is_blamed_on_the_own_member_only_while_that_is_down(is_own_down):
+    leaderless = EtcdError("no leader", 14)
+    members = (REFUSED, leaderless) if is_own_down else (leaderless, REFUSED)
+    health = Health(answering(*members, REFUSED))
+    health.failure, health.own_url = "no leader", URLS[0]
+    health.member_faults = lambda: ["The member has ended."]
+    asyncio.run(health.check(may_clean=False))
+    assert (health.cause == "etcd has no quorum. The member has ended.") is is_own_down
+
+
 @pytest.mark.parametrize(
     "hosts, has_recipe", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
 )
