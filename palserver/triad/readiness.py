@@ -1,7 +1,7 @@
 """Decide whether a server that follows the master may show the state ``standby``.
 
 Administrators stop a machine when the status shows one master and two standbys. So that word must
-mean that the triad can do without the master. A server can follow the master long before that,
+mean that the triad can do without any one machine. A server can follow the master long before that,
 because it also reaches etcd through the members on the other two machines:
 
 1. A new machine starts. Its server joins at once, but its etcd member needs some seconds.

@@ -228,6 +228,16 @@ class Roster:
         return is_wanted and self.others[self.order[0]].has_vote
 
     @property
+    def master_lacks_vote(self) -> bool:
+        """Whether another server is master, and its etcd member does not count for etcd's quorum.
+
+        A server can be elected through the members on the other two machines, for example a new
+        primary whose member is still joining. etcd then needs both of these machines.
+        """
+        master = self.others.get(self.master)
+        return master is not None and not master.has_vote
+
+    @property
     def depends_on_master(self) -> bool:
         """Whether this server would have no quorum if the master stopped, although all three run.
 

@@ -386,8 +386,19 @@ class EtcdStore:
             alerts=self._alerts(lineage),
             advice=tuple(self.health.advice()),
             has_other_keys=roster.has_other_keys,
-            is_ready=self.vote.counts and (roster.role is Role.TERTIARY or self._could_take_over),
+            is_ready=self._is_standby,
         )
+
+    @property
+    def _is_standby(self) -> bool:
+        """Whether this server may show ``standby`` while it follows a master.
+
+        One master and two standbys tell the administrator that any machine may be stopped. So the
+        etcd members of this server and of the master must both vote.
+        """
+        if not self.vote.counts or self.roster.master_lacks_vote:
+            return False
+        return self.roster.role is Role.TERTIARY or self._could_take_over
 
     @property
     def _could_take_over(self) -> bool:

@@ -65,7 +65,8 @@ def test_a_server_whose_member_does_not_vote_is_no_standby_and_warns(number):
         wait(history, 1.5)
         assert readiness.NO_VOTE not in warnings(server)
         wait(history, 6)
-        wanted = ["starting" if 0 < n == number else each for n, each in enumerate(WHOLE)]
+        # Without the master's member, neither of the other two machines may be stopped.
+        wanted = ["master", *("starting" if number in {0, n} else "standby" for n in (1, 2))]
         assert states(history) == wanted
         assert (status(server)["master"], status(server)["quorum"]) == ("primary", True)
         assert [each for each in history.nodes if readiness.NO_VOTE in warnings(each)] == [server]
