@@ -135,6 +135,48 @@ def test_a_loan_without_an_answer_is_listed_until_the_end_that_was_asked_for(des
     assert (desk.seats(), desk.files()) == ((0, 0), [])
 
 
+@pytest.mark.parametrize("timeout", [0, 0.5, 5])
+def test_a_loan_waits_for_the_servers_as_long_as_its_timeout(desk, timeout):
+    desk.trouble("away")
+    began = desk.office.now
+    desk.fail("", desk.start().borrow, timeout, feature="F", for_s=HOUR_S)
+    assert desk.office.now - began == pytest.approx(timeout, abs=0.1)
+
+
+def test_a_user_who_may_not_borrow_is_not_told_that_the_program_is_forbidden(desk):
+    errors = []
+    for rule in ("EXCLUDE_BORROW", "EXCLUDE"):
+        desk.site.options.write_text(f"{rule} F USER ann\n")
+        desk.site.stop()
+        desk.site.start()
+        client = desk.start()
+        with pytest.raises(CheckoutDenied) as caught:
+            client.checkout("F") if errors else client.borrow("F", for_s=HOUR_S)
+        errors.append(caught.value)
+    assert ["borrow" in each.user_message for each in errors] == [True, False]
+
+
+def test_a_loan_of_more_seats_serves_a_smaller_checkout(open_desk):
+    desk = open_desk(seats=2)
+    desk.start().borrow("F", for_s=HOUR_S, count=2)
+    lease = desk.checkout()
+    assert lease.is_borrowed
+    lease.return_borrowed()
+    assert (lease.valid, desk.seats()) == (True, (1, 0))
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+def test_a_second_window_is_told_if_the_server_is_too_old_to_share_a_loan(
+    desk, monkeypatch, is_older
+):
+    make_older(desk, monkeypatch) if is_older else None
+    desk.start().borrow("F", for_s=HOUR_S)
+    desk.checkout()
+    with pytest.raises(SeatsTaken, match="another program uses it") as caught:
+        desk.checkout()
+    assert ("older than 0.4.0" in str(caught.value)) is is_older
+
+
 def test_a_refused_loan_leaves_no_file(desk):
     for feature in ("G", "F"):
         with pytest.raises(PalError):
@@ -370,6 +412,7 @@ def test_an_extension_is_one_request_and_a_failed_one_leaves_no_note(desk, monke
     lease.borrow(for_s=2 * HOUR_S)
     desk.office.wait(1)
     assert [method for _, method in sent] == ["PUT"]
+    assert not next(files.read_seats()).take()
     desk.fail("away", lease.borrow, for_s=3 * HOUR_S)
     assert [each.read_extension() for each in files.read_seats()] == [None]
 
@@ -547,6 +590,13 @@ def test_a_loan_whose_files_cannot_be_created_takes_no_seat_and_leaves_no_lock(d
     with patch.object(files, "create_file", side_effect=OSError(28, "No space left")):
         assert reason_of(desk.start().borrow, "F", for_s=HOUR_S) == "loan-not-saved"
     assert (desk.seats(), desk.files()) == ((0, 0), [])
+
+
+@pytest.mark.parametrize("excess, problem", [(0, ""), (1, "it is too large")])
+def test_the_file_of_a_loan_has_a_size_limit(desk, monkeypatch, excess, problem):
+    size = Path(desk.start().borrow("F", for_s=HOUR_S).path).stat().st_size
+    monkeypatch.setattr(files, "MAX_BYTES", size - excess)
+    assert [seat.problem for seat in desk.start().borrowed()] == [problem]
 
 
 def test_a_loan_is_used_although_its_lock_cannot_be_opened(open_desk):
