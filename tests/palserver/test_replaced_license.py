@@ -140,6 +140,12 @@ def test_on_another_machine_lint_goes_by_the_dates(site, capsys, new, old):
     assert lint(site, capsys) == [old]
 
 
+def test_a_license_for_any_machine_outranks_a_newer_one_for_another(site, capsys):
+    write(site, "a.lic", "SERVER lic9 0200DEADBEE9 27000", at_s=2000)
+    write(site, "m.lic", "SERVER 192.0.2.1 ANY 27000")
+    assert lint(site, capsys) == ["a.lic"]
+
+
 def test_a_license_with_an_error_is_no_replacement(site, capsys):
     write(site, "a.lic", f"{triad()}\nSERVER lic4 0200DEADBEE4 27000", at_s=2000)
     write(site, "m.lic", OWN)

@@ -8,6 +8,7 @@ import trustme
 
 from palclient import ConfigError
 from palserver import cli
+from palserver.cli import check
 from palserver.site.changes import Served
 from palserver.site.former_servers import Others
 from palserver.site.judgment import Use, judge_change
@@ -225,6 +226,18 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     memory.note(start, triad, Use(), site.wall_s())
     memory = ServedMemory(site.settings.state_dir)
     assert bool(memory.alerts(None, triad, site.settings, site.wall_s())) is is_new
+
+
+@pytest.mark.usefixtures("_nobody_answers")
+@pytest.mark.parametrize("first, is_new", [("a", False), ("d", True)])
+def test_check_knows_those_names_while_the_server_is_stopped(site, monkeypatch, first, is_new):
+    pretend_it_has_served_in(site, "1@a,27000@127.0.0.1,1@c")
+    site.start().stop()
+    monkeypatch.setattr("palserver.clock.wall_s", site.wall_s)
+    edit(site, "SERVER 127", f"SERVER {first} 0200DEADBEE1 1\nSERVER 127")
+    edit(site, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
+    judged, standing = check._judge_start(read_files(site.settings), site.settings)
+    assert (len(judged.warnings), len(standing)) == (is_new, is_new)
 
 
 def test_nor_to_a_member_that_has_only_held_back(site):

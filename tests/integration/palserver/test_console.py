@@ -233,6 +233,9 @@ def test_of_thousands_of_features_the_fullest_come_first(server):
     assert re.search("2,000 features, 1 of them full.* F1999 2 of 2 F7 1 of 2 F0 0 of 2", page)
     assert ("F198 0 of 2" in page, "F1998 0 of 2" in page) == (True, False)
     assert "F1998 0 of 2" in Visitor(server).read(all=1)
+    for number in range(100, 200):
+        server.take(feature=f"F{number}")
+    assert " 2 more features have holders" in Visitor(server).read()
 
 
 def test_the_usage_page_has_the_departments(server, admin):
