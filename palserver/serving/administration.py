@@ -155,7 +155,7 @@ class Administration:
             node.settings = files.settings
             node.configure(files)
             self._reread_warnings.adopt(files, denied, is_forced=force)
-            self.former.adopt(files, is_forced=force)
+            judged.warnings.extend(self.former.adopt(files, is_forced=force))
             self.change_warnings.adopt(before, self.disk.served, is_forced=force)
             self._publish_warnings()
         if force and not node.hold_cause:

@@ -27,6 +27,11 @@ ASK_S = 1.0
 ASK_RARELY_S = 10.0
 """The pause between two questions once no former server has been seen for an hour."""
 
+FORCE_IGNORED = (
+    "--force does not end the wait: the license of the other triad names this server, so both have"
+    " the same seats."
+)
+
 log = logging.getLogger("palserver")
 
 
@@ -76,8 +81,8 @@ class FormerWatch:
         answers = self._answers if is_known else await _ask_former(memory, files)
         return sort_answers(self._own_status(files), memory, answers)
 
-    def adopt(self, files: Files, *, is_forced: bool) -> None:
-        """Note that a reread has put these files in force.
+    def adopt(self, files: Files, *, is_forced: bool) -> list[str]:
+        """Note that a reread has put these files in force, and return any warning for its result.
 
         With ``is_forced``, the administrator says that the servers for which this one holds back
         have licenses of their own. That cannot be true of a triad whose license names this server.
@@ -85,14 +90,19 @@ class FormerWatch:
         memory = self._with_files(files)
         if memory.lines != self.memory.lines:
             self._seen_at = clock.elapsed_s()
+        warnings = []
         if is_forced and (held := self._hold.waits_for):
             own = [each for each in held if not names_this_server(memory, each)]
             for each in own:
                 log.warning("Forced: %s counts as a server with a license of its own.", each.node)
             memory = memory.without([each.address for each in own])
+            if len(own) < len(held):
+                log.warning("%s", FORCE_IGNORED)
+                warnings.append(FORCE_IGNORED)
         self._remember(memory)
         if self.has_asked.is_set():
             self._follow(self._answers)
+        return warnings
 
     def _with_files(self, files: Files) -> ServerMemory:
         lines = list_lines(files.license.servers, files.server)
@@ -122,7 +132,13 @@ class FormerWatch:
         memory = self.memory.without([each.address for each in self.others.returned])
         memory = memory.after_asking([each.address for each in running], clock.wall_s())
         terms = [each.term for each in running if each.term <= 2 * CLOCK_TERMS_LIMIT]
-        self._remember(replace(memory, term=max([memory.term, *terms])))
+        term = max([memory.term, *terms])
+        # Programs that a former server has served would refuse this server with a lower term. In
+        # its next term, a single server goes beyond the remembered one.
+        master = None if node.files.license.is_triad else node.master
+        if master and term > max(memory.term, master.term):
+            master.end()
+        self._remember(replace(memory, term=term))
         if running:
             self._seen_at = clock.elapsed_s()
         self._hold.update(self.others, clock.elapsed_s())

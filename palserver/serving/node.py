@@ -350,6 +350,7 @@ class Node:
     def _status(self) -> dict[str, object]:
         view = self.store.view()
         master = self.files.role if self.master else self._hint().master
+        gives_way_to = [*self.gives_way_to, *view.gives_way_to]
         return {
             "state": self.state(),
             "quorum": self._hint().quorum,
@@ -367,7 +368,7 @@ class Node:
             "hears": [role.value for role in view.hears],
             "warnings": [asdict(alert) for alert in self.alerts()],
             **({"advice": list(view.advice)} if view.advice else {}),
-            **({"gives_way_to": list(self.gives_way_to)} if self.gives_way_to else {}),
+            **({"gives_way_to": gives_way_to} if gives_way_to else {}),
         }
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:

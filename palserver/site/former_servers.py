@@ -20,7 +20,7 @@ from palserver.model.addresses import is_among
 from palserver.model.timing import LONG_AGO
 from palserver.site.server_memory import ServerMemory
 
-LINGER_S = 3.0
+LINGER_S = 10.0
 """How long a server still holds back after a former server has last answered as master.
 
 That master may only be restarting.
@@ -104,7 +104,7 @@ def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -
             idle.append(each)
         elif _serves(own, each, running):
             serving.append(each)
-        elif _may_start(own, each, running):
+        elif _may_start(own, each, running) and not _holds_back_for(own, memory, each):
             starting.append(each)
         else:
             idle.append(each)
@@ -167,6 +167,15 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
     return other.quorum or any(
         e.node != other.node and is_among(e.node, other.triad) for e in running
     )
+
+
+def _holds_back_for(own: Status, memory: ServerMemory, other: Status) -> bool:
+    """Whether ``other`` belongs to a triad that elects no master because this server serves alone.
+
+    This server is then restarting. If it waited for that triad, the triad would begin, and grant
+    this server's seats again.
+    """
+    return own.node in other.gives_way_to and names_this_server(memory, other)
 
 
 def _goes_first(one: Status, other: Status) -> bool:

@@ -47,6 +47,7 @@ class View:
         alerts: What needs the administrator's attention now.
         advice: What should be improved some day; unlike an alert, it calls nobody.
         has_other_keys: Whether the access keys of this server differ from the master's.
+        gives_way_to: The ``port@host`` of the servers because of which no master is elected.
         is_ready: Whether this server does its part in surviving the loss of the master.
     """
 
@@ -61,6 +62,7 @@ class View:
     alerts: tuple[Alert, ...] = ()
     advice: tuple[str, ...] = ()
     has_other_keys: bool = False
+    gives_way_to: tuple[str, ...] = ()
     is_ready: bool = True
 
 

@@ -47,7 +47,8 @@ Where to change what:
     who is master     election (who runs for master, and who gives way),
                       session (the etcd lease, the master key, when it is safe to take over),
                       roster (which servers run, and in which role),
-                      readiness (when a server shows ``standby``)
+                      readiness (when a server shows ``standby``),
+                      lone_servers (no election while one of the three serves alone)
     the seats         replica (load, follow, write behind the fence, restore in etcd),
                       rows (their form in etcd, merging), lineage (which writes a table has),
                       local_copy (triad.db), growth (from one server to three, and back)

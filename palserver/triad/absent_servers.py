@@ -1,11 +1,12 @@
 """Ask the triad's servers that have not appeared in etcd for their status over HTTP.
 
 When a site grows from one server to three, the old server may still run alone, or be unable to
-reach etcd. The new servers must learn of that, or they would grant its seats a second time.
+reach etcd. The new servers must learn of that, or they would grant its seats a second time. The
+same holds later for a server that has left the triad; see `lone_servers`.
 
 The TLS certificate of the answering server is not checked, since a forged answer could only cause a
-warning or delay the first election. The warning names the address that has answered, so that the
-administrator can tell whether it is the right machine.
+warning, delay an election or raise its term. The warning names the address that has answered, so
+that the administrator can tell whether it is the right machine.
 """
 
 from __future__ import annotations
@@ -21,9 +22,12 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.text.excerpt import printable
+from palserver import clock
 from palserver.model.addresses import DEFAULT_PORTS
 from palserver.site.machine import host_of
-from palserver.site.status_request import ANSWER_S, NO_ANSWER, get, get_status
+from palserver.site.status_request import ANSWER_S, NO_ANSWER, get, get_status, read_valid_features
+from palserver.store.seat_file import CLOCK_TERMS_LIMIT
+from palserver.triad.lone_servers import LoneServers
 
 
 class AbsentServers:
@@ -37,12 +41,16 @@ class AbsentServers:
         features: The licensed features. When a SERVER line has no port, all default ports are
             tried, and an answer counts only if that server has one of these features.
         has_tls: Whether HTTPS is tried before HTTP.
-        singles: The servers that ran as single servers when they were last asked.
+        singles: The servers that served the triad's features as single servers when they were last
+            asked.
+        lone: Those servers, and any that has only just stopped serving in that way.
+        lone_term: The highest term that such a server has reported.
+        lone_table: The cluster id and the term in the latest answer of such a server.
         with_table: The servers whose status has shown a term above 0, so that they may have granted
             seats. They stay in this set when they stop answering, since they may be restarting.
         answers: For each server in ``with_table``, a text for warnings. It gives the URL that has
             answered, and the name and release in the answer.
-        has_asked: Whether `ask` has been completed at least once.
+        has_asked: Whether `ask` has been completed since this server last gained a quorum.
     """
 
     def __init__(self) -> None:
@@ -50,31 +58,40 @@ class AbsentServers:
         self.features: Collection[str] = ()
         self.has_tls = False
         self.singles: set[str] = set()
+        self.lone = LoneServers()
+        self.lone_term = 0
+        self.lone_table = "", 0
         self.with_table: set[str] = set()
         self.answers: dict[str, str] = {}
         self.has_asked = False
 
     async def ask(self, servers: Sequence[str]) -> None:
         """Ask the servers with these ids for their status over HTTP, and note what they answer."""
-        singles: set[str] = set()
+        singles: dict[str, str] = {}
 
         async def ask_one(server: str, line: ServerLine, port: int) -> None:
             with suppress(*NO_ANSWER):
                 async with asyncio.timeout(ANSWER_S):
                     url, status = await self._status(line, port)
-                if status["term"] > 0:
-                    self.with_table.add(server)
-                    self.answers[server] = _describe(url, status)
+                    if (term := int(status["term"])) > 0:
+                        self.with_table.add(server)
+                        self.answers[server] = _describe(url, status)
+                    if len(status["triad"]) > 1:
+                        self.lone.forget(server)
                     # A single server that holds back for this triad has no quorum.
-                    if len(status["triad"]) == 1 and status["quorum"]:
-                        singles.add(server)
+                    elif status["quorum"] and await self._has_same_features(url):
+                        singles[server] = printable(status["node"], limit=300)
+                        self.lone_table = printable(status["cluster"], limit=300), term
+                        if self.lone_term < term <= 2 * CLOCK_TERMS_LIMIT:
+                            self.lone_term = term
 
         async with asyncio.TaskGroup() as group:
             for server, line in self.lines.items():
                 ports = [line.port] if line.port else DEFAULT_PORTS
                 for port in ports if server in servers else ():
                     group.create_task(ask_one(server, line, port))
-        self.singles = singles
+        self.singles = {*singles}
+        self.lone.update(singles, clock.elapsed_s())
         self.has_asked = True
 
     async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
@@ -87,6 +104,15 @@ class AbsentServers:
         if not line.port and (await self._list_features(url)).isdisjoint(self.features):
             raise LookupError("it serves other features")
         return url, status
+
+    async def _has_same_features(self, url: httpx.URL) -> bool:
+        """Whether the server at ``url`` has a valid license for one of the triad's features.
+
+        If its license has ended, or is for another product, the triad must not leave its users to
+        that server.
+        """
+        valid = read_valid_features((await get(url, "/metrics")).decode(), clock.wall_s())
+        return valid is None or not valid.isdisjoint(self.features)
 
     async def _list_features(self, url: httpx.URL) -> set[str]:
         try:

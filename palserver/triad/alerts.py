@@ -29,14 +29,24 @@ def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[st
 
 
 def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
-    """Return why a new triad elects no master yet; empty if it waits for no server.
+    """Return why a triad elects no master; empty if it waits for no server.
 
     When a site grows from one server to three, the new triad waits for the old server to join, so
     that its held seats are not granted twice. The text names that server, and the URL at which it
     has answered. ``names`` has the ``port@host`` of each server id.
+
+    Later, the triad waits only for a server that serves alone.
     """
     if not roster.awaited:
-        return ""
+        lone = [names[each] for each in absent_servers.lone.names]
+        if roster.master or not lone:
+            return ""
+        return (
+            f"{' and '.join(lone)} runs as a single server, and serves the seats of this triad. The"
+            f" triad grants none meanwhile, since each would be granted twice. {_JOIN} The triad"
+            " then goes on with its held and borrowed seats. If that server is to stay alone, run"
+            " `palserver service --uninstall` on the other machines."
+        )
     answers = [
         absent_servers.answers[each] for each in roster.awaited if each in absent_servers.answers
     ]
@@ -60,6 +70,8 @@ def growth_alerts(
     if cause := waiting_cause(roster, names, absent_servers):
         yield cause
     for server in roster.absent if roster.lineage.last_write.token else ():
+        if server in absent_servers.lone.names and not roster.master:
+            continue
         if server in absent_servers.singles:
             yield f"{names[server]} runs as a single server, so seats are granted twice. {_JOIN}"
         elif server not in roster.joined:

@@ -145,7 +145,7 @@ class Election:
                 repair, self._repair = self._repair, None
                 repair.result()
                 self.wake()
-        elif session.holds_key and self._must_yield:
+        elif session.holds_key and (self._must_yield or self._holds_back):
             await session.release()
         elif roster.master and not session.holds_key:
             self._eligible_since = NEVER
@@ -168,6 +168,14 @@ class Election:
         # master, and held seats would no longer be renewed.
         return roster.is_primary_due and not roster.repairer and not self.health.is_full
 
+    @property
+    def _holds_back(self) -> bool:
+        """Whether no term may begin, because a machine of the triad serves the same seats alone.
+
+        A term that has already begun goes on, and lost seats may still be written back to etcd.
+        """
+        return bool(self.absent_servers.lone.names) and not (self.fence or self.roster.repairer)
+
     def _is_candidate(self) -> bool:
         """Whether this server may try to take the master key now.
 
@@ -182,7 +190,10 @@ class Election:
         # That the master key is absent is not enough: its last holder may not know that yet, and
         # still be serving. `EtcdSession.vacant_at` says how long to wait.
         is_free = session.holds_key or session.is_vacant(token)
-        if not (wants_term and is_free and roster.peers and roster.may_hold_key):
+        if (
+            not (wants_term and is_free and roster.peers and roster.may_hold_key)
+            or self._holds_back
+        ):
             self._eligible_since = NEVER
             return False
         if roster.repairer:
@@ -197,6 +208,9 @@ class Election:
             was_last_master = copied.last_write.token == session.token or not copied.meta.servers
             return was_last_master or now >= self._repair_needed_since + session.lease_s
         self._eligible_since = min(self._eligible_since, now)
+        # While this server had no quorum, another one may have begun to serve alone.
+        if not self.absent_servers.has_asked:
+            return False
         # Without a token, this is the first election of the triad.
         if not token and not self._may_start_empty(now - self._eligible_since):
             return False
@@ -229,7 +243,7 @@ class Election:
         absent_servers = self.absent_servers
         if roster.awaited or not absent_servers.with_table.isdisjoint(roster.own.servers):
             return False
-        return not roster.absent or (absent_servers.has_asked and waited_s >= THIRD_FIRST_S)
+        return not roster.absent or waited_s >= THIRD_FIRST_S
 
     async def _run_for_master(self) -> None:
         """Try to take the master key, and begin to serve if that succeeds.
@@ -251,8 +265,9 @@ class Election:
         await self.table_watch.stop()
         # Clients ignore a master whose term is below one that they have seen. After a restore the
         # local copy knows a later term than etcd, and if the copy is from a backup too, clients
-        # know still later ones.
-        term = max(found.last_write.term, replica.lineage.last_write.term) + 1
+        # know still later ones. So do the clients of a server that has served alone.
+        term = max(found.last_write.term, replica.lineage.last_write.term)
+        term = max(term, self.absent_servers.lone_term) + 1
         # A copy that names no servers is the table of a single server. It was never in etcd, so
         # etcd lacks it without having been restored.
         is_restored = self.roster.repairer and replica.lineage.meta.servers

@@ -19,7 +19,7 @@ from palserver.model.alerts import Alert
 from palserver.model.requests import ClientCall
 from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
-from palserver.model.timing import NEVER
+from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import StoreError, Term, View
 from palserver.triad.absent_servers import AbsentServers
 from palserver.triad.alerts import growth_alerts, repair_alerts, waiting_cause
@@ -47,6 +47,15 @@ last second of the master's etcd lease. Having seen that, it may take over soone
 
 ASK_ABSENT_S = 3.0
 """The pause before absent servers are asked for their status again."""
+
+ASK_LONE_S = 1.0
+"""That pause while the triad holds back for a server that serves alone."""
+
+QUORUM_GAP_S = 2.0
+"""A server that has lacked a quorum for longer asks the other two before it runs for master.
+
+A shorter gap can be part of a failover, which must not wait for the lost master's answer.
+"""
 
 
 class EtcdStore:
@@ -95,6 +104,7 @@ class EtcdStore:
         self._stuck_at = WriteId()
         self._stuck_since = NEVER
         self._joined_as = own.server, lease_s
+        self._quorum_until = LONG_AGO
         self._election = Election(
             session=self.session,
             replica=self._replica,
@@ -251,6 +261,7 @@ class EtcdStore:
         if not session.lease or clock.elapsed_s() >= session.renewed_at + self._poll_s / 2:
             await session.renew(self.lease_s, may_write=not self.health.is_full)
         await self._read()
+        await self._note_quorum()
         await self._keep_loops_running()
         if not self.health.is_full:
             await session.announce(self.roster.own)
@@ -294,6 +305,14 @@ class EtcdStore:
         self.on_read()
 
     # --- background loops -------------------------------------------------------------------------
+
+    async def _note_quorum(self) -> None:
+        """Have the other servers asked anew, if this server has a quorum after a time without."""
+        if self.roster.peers:
+            if clock.elapsed_s() > self._quorum_until + QUORUM_GAP_S:
+                await self._absence_loop.stop()
+                self.absent_servers.has_asked = False
+            self._quorum_until = self._election.valid_until
 
     async def _keep_loops_running(self) -> None:
         """Start any background loop that does not run, and restart etcd watches that seem stuck.
@@ -344,8 +363,14 @@ class EtcdStore:
             await asyncio.sleep(self._poll_s)
 
     async def _ask_absent_servers(self) -> None:
-        await self.absent_servers.ask(self.roster.absent)
-        await asyncio.sleep(ASK_ABSENT_S)
+        asked = self.absent_servers
+        if asked.has_asked:
+            await asked.ask([*self.roster.absent, *asked.lone.names])
+        else:
+            # After a power failure, etcd still lists a server that has come back to serve alone.
+            await asked.ask([each for each in self.own.servers if each != self.own.server])
+            self.wake()
+        await asyncio.sleep(ASK_LONE_S if asked.lone.names else ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
         """Poll etcd at once after the replica has changed, if this server may be waiting for that.
@@ -374,9 +399,15 @@ class EtcdStore:
         is_current = clock.elapsed_s() < self._election.valid_until
         present = {roster.role_of(each.server) for each in roster.peers if is_current}
         master = roster.role_of(roster.master) if present and not roster.repairer else None
+        cluster, term = lineage.meta.cluster, lineage.last_write.term
+        # A lone server that began with an empty state folder has another cluster id. Clients go by
+        # the id that two servers name, so they would refuse the only server that grants seats.
+        asked = self.absent_servers
+        if cluster and asked.lone.names and not roster.master and asked.lone_table[0] != cluster:
+            cluster, term = asked.lone_table
         return View(
-            cluster=lineage.meta.cluster or self._no_cluster,
-            term=lineage.last_write.term,
+            cluster=cluster or self._no_cluster,
+            term=term,
             master=None if master is Role.TERTIARY else master,
             quorum=bool(present),
             cause=self.health.cause or waiting_cause(roster, self.names, self.absent_servers),
@@ -386,6 +417,7 @@ class EtcdStore:
             alerts=self._alerts(lineage),
             advice=tuple(self.health.advice()),
             has_other_keys=roster.has_other_keys,
+            gives_way_to=tuple(self.absent_servers.lone.names.values()),
             is_ready=self._is_standby,
         )
 

@@ -5,7 +5,7 @@ import json
 import sqlite3
 from contextlib import closing
 from dataclasses import asdict, replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -13,6 +13,7 @@ from palclient import ServerLine
 from palserver import cli
 from palserver.model.requests import Status as StatusRequest
 from palserver.serving.folder_traces import recall_servers
+from palserver.serving.former_watch import FORCE_IGNORED
 from palserver.site import status_request
 from palserver.site.changes import Served
 from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
@@ -56,6 +57,10 @@ def meaning(*answers, own=SINGLE, memory=MEMORY):
         ([status(B), status(C)], "starting"),
         ([status(B, master=C), status(C, quorum=True)], "starting"),
         ([status(B)], "idle"),
+        ([status(B, quorum=True, gives_way_to=[OWN]), status(C)], "idle"),
+        ([status(B, quorum=True, gives_way_to=[D])], "starting"),
+        ([status(B, [B, C, D], quorum=True, gives_way_to=[OWN])], "starting"),
+        ([status(B, master=B, gives_way_to=[OWN])], "serving"),
         ([status(B, [B])], "idle"),
         ([status(B, [B], master=B, cluster="another")], ""),
         ([status(B, master=B, features={"G"})], ""),
@@ -219,6 +224,15 @@ def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatc
     assert site.renew("a") == ["a"]
 
 
+def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partners):
+    """Their programs would refuse it."""
+    partners.answers = []
+    assert site.start().take("a") == 201
+    for term, expected in (2, 4), (50, 51), (51, 51):
+        partners.answer(status(B, quorum=True, term=term, gives_way_to=[OWN]))
+        assert (site.renew("a"), site.node.about()["term"]) == (["a"], expected)
+
+
 def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
     site.start().stop()
     assert not (site.settings.state_dir / "served.json").exists()
@@ -230,10 +244,11 @@ def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partner
 @pytest.mark.parametrize("quorum", [True, False])
 def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
     async def answer(*_):
-        return "", {"term": 4, "triad": [OWN], "quorum": quorum}
+        return "", {"term": 4, "cluster": "ours", "node": OWN, "triad": [OWN], "quorum": quorum}
 
     absent = AbsentServers()
     absent.lines, absent._status = {"old": ServerLine(host="b", hostid="ANY", port=1)}, answer
+    absent._has_same_features = AsyncMock(return_value=True)
     asyncio.run(absent.ask(["old"]))
     assert bool(absent.singles) == quorum
 
@@ -278,9 +293,10 @@ def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeyp
 @pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([B], 201)])
 def test_force_cannot_overrule_a_triad_that_names_this_server(site, partners, triad, expected):
     partners.answers = [status(B, triad, master=B)]
-    site.start().run(site.admin.reread())
+    assert FORCE_IGNORED not in site.start().run(site.admin.reread())["warnings"]
     assert site.take("a") == "no-quorum"
-    site.run(site.admin.reread(force=True))
+    said = site.run(site.admin.reread(force=True))["warnings"]
+    assert [FORCE_IGNORED in each for each in (said, site.logged())] == [expected != 201] * 2
     site.wait(0.25)
     assert site.take("a") == expected
     site.stop()

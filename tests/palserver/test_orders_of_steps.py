@@ -9,10 +9,11 @@ from itertools import combinations, permutations
 
 import pytest
 
-from palserver.site.former_servers import Hold, Status, sort_answers
+from palserver.site.former_servers import LINGER_S, Hold, Status, sort_answers
 from palserver.site.server_memory import Line, ServerMemory
+from palserver.triad.lone_servers import LoneServers
 
-SETTLE_S = 15
+SETTLE_S = int(LINGER_S) + 8
 STEP_S = 3
 
 
@@ -22,7 +23,7 @@ class Machine:
     def __init__(self, name):
         self.name, self.license = f"1@{name}", ()
         self.memory, self.named = ServerMemory(cluster="ours"), set()
-        self.hold = None
+        self.hold, self.lone = None, LoneServers()
         self.is_free = False
 
 
@@ -48,7 +49,7 @@ class World:
         own_first = sorted(machine.license, key=lambda each: each != machine.name)
         machine.memory = machine.memory.with_lines([Line(e, e) for e in own_first], self.now)
         machine.named.update(machine.license)
-        machine.hold = Hold(self.now)
+        machine.hold, machine.lone = Hold(self.now), LoneServers()
         self.look(machine)
         if len(word) == 1 and machine.is_free and not self.is_cut:
             assert not [e for e in self.masters() if e is not machine and e.name in machine.named]
@@ -75,10 +76,23 @@ class World:
         return [each for each in named if each is not machine and machine.name in each.license]
 
     def elect(self):
-        """Keep the triad's master, or elect one that does not hold back."""
+        """Keep the triad's master, or elect one that does not hold back.
+
+        It must not begin beside a single server that its license names: those seats stay valid.
+        """
+        for machine in self.running:
+            machine.lone.update({name: name for name in self.serving_alone(machine)}, self.now)
+            for peer in self.peers(machine):
+                machine.lone.forget(peer.name)
         able = [e for e in self.running if self.peers(e) and e.name in e.license[:2]]
         if self.elected not in able:
-            self.elected = next((each for each in able if each.is_free), None)
+            self.elected = next((e for e in able if e.is_free and not e.lone.names), None)
+            assert not (self.elected and self.serving_alone(self.elected))
+
+    def serving_alone(self, machine):
+        """Return the names of the machines in its license that answer as serving single servers."""
+        named = [e for e in self.running if e is not machine and e.name in machine.license]
+        return [e.name for e in named if len(e.license) == 1 and e.is_free and not self.is_cut]
 
     def masters(self):
         """Return the servers that grant seats."""
@@ -95,7 +109,7 @@ class World:
             cluster="ours",
             master=master.name if master else "",
             quorum=bool(master or self.peers(machine)),
-            gives_way_to=machine.memory.former,
+            gives_way_to=[*machine.memory.former, *machine.lone.names],
         )
 
     def look(self, machine):
@@ -141,6 +155,8 @@ PROCEDURES = {
     "grow with clones": ("a", "a>b a>c a=abc b=abc c=abc"),
     "shrink": ("abc", "-b -c a=a a=a"),
     "shrink to the tertiary": ("abc", "-a -b c=c c=c"),
+    "shrink, and the partners come back": ("abc", "b=b -a -c a=abc c=abc"),
+    "shrink to the primary, and the partners come back": ("abc", "a=a -b -c b=abc c=abc"),
     "split": ("abc", "a=a b=b c=c a=a"),
     "replace": ("abc", "-a b=bcd c=bcd d=bcd b=bcd"),
     "replace the primary": ("abc", "-a b=dbc c=dbc d=dbc"),
@@ -185,3 +201,22 @@ def test_also_if_they_find_each_other_only_later(procedure):
                     world.is_cut = False
                 masters = assert_safe_and_live(world)
             assert len(masters) == 1, order
+
+
+@pytest.mark.parametrize("alone", "abc")
+def test_a_server_that_serves_alone_goes_on_through_each_restart(alone):
+    """Its partners have come back. They begin when it has stopped, and then go on too."""
+    steps = [f"{each}={each if each == alone else 'abc'}" for each in "abc"]
+    for order in permutations(steps):
+        world = World("abc")
+        for name in "abc":
+            world.stop(name)
+        world.restart(alone, alone)
+        for step in (*order, *order):
+            take(world, step)
+            assert world.elected is None
+            assert assert_safe_and_live(world) == [world.machines[alone]]
+        world.stop(alone)
+        assert assert_safe_and_live(world) == [world.elected]
+        world.restart(alone, alone)
+        assert assert_safe_and_live(world) == [world.elected]

@@ -17,6 +17,7 @@ from tests.triad.test_with_etcd import OwnTriad, wait_until_whole
 pytestmark = needs_linux("several loopback addresses")
 
 HOLDS = "the seats of this state folder"
+WAITS = "The triad grants none meanwhile"
 
 
 @pytest.fixture
@@ -38,7 +39,7 @@ def license_alone(triad, node):
     command, text = node.command, node.license.read_text()
     # A license runs once for each host ID, so each server needs a host ID of its own.
     lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
-    feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 SIGN=0123ABCD"
+    feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
     node.license.write_text("\n".join([*lines, feature, ""]))
     node.command = command[: command.index("--node")]
 
@@ -114,12 +115,50 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     wait_for_warning(first, f"{second.port}@{second.host} has had the same seats")
 
     third.restart()
-    assert_holds_back(first)
+    wait_for_warning(second, WAITS)
     for node in second, third:
         node.pause()
     first.restart()
     wait_until_master(first)
     assert (first.renews(grant["id"]), check(first)[0], first.warnings()) == (True, 0, "")
+
+
+@pytest.mark.parametrize("line, case", [(1, "empty"), (2, "today"), (0, "old")])
+def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, line, case):
+    """Also through its restart. With the right license it brings its seats and its loan."""
+    lone = triad.nodes[line]
+    partners = [node for node in triad.nodes if node is not lone]
+    triad.start()
+    wait_until_whole(triad)
+    for node in triad.nodes:
+        node.stop()
+    undo = license_alone(triad, lone)
+    if case == "old":
+        run_with(released(RELEASES[-1]), lone)
+    elif case == "empty":
+        shutil.rmtree(lone.state)
+    lone.restart()
+    wait_until_master(lone)
+    grants = lone.take().body, lone.take(count=2, for_s=3600).body
+    for node in partners:
+        node.restart()
+    for node in partners:
+        wait_for_warning(node, WAITS)
+        wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
+    lone.stop()
+    lone.restart()
+    wait_until_master(lone)
+    refused = partners[0].take(headers={"Prefer": "wait=9"})
+    assert (refused.status, WAITS in refused.body["detail"]) == (503, True)
+    names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+    with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=2):
+        assert lone.pool()["in_use"] == 5
+
+    lone.stop()
+    run_with(TODAY, lone)
+    undo()
+    triad.start(lone)
+    assert (triad.renews(grants[0]["id"]), triad.pool()["in_use"]) == (True, 3)
 
 
 def test_a_moved_server_waits_for_the_old_machine(triad):

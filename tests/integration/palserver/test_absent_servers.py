@@ -60,3 +60,10 @@ def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
     said = waiting_cause(Roster(own=own), {"old": "27000@lic1"}, asked(server.port))
     assert f"http://{HOST}:{server.port} has answered as {server.status()['node']}" in said
     assert "If that is not your server, correct the host" in said
+
+
+def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
+    server.start()
+    found = asked(server.port)
+    assert (found.lone.names, found.lone_term) == ({"old": server.status()["node"]}, 1)
+    assert asked(server.port, features=["G"]).lone.names == {}

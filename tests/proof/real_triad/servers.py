@@ -119,13 +119,14 @@ class VirtualServer:
 
     def _open_node(self):
         is_triad = self.license.count("SERVER") == 3
-        settings = self._settings if is_triad else replace(self._settings, etcd=None)
+        settings = self._settings if is_triad else replace(self._settings, etcd=None, node=None)
         if (key := (settings, self.license)) not in _files:
             _files[key] = process.read_site(settings)
         node, self.admin = process._open_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
         if is_triad:
             node.store.etcd.gateway = VirtualGateway(self.etcd, self.name, self.loop)
             node.store.absent_servers._status = self._look_at
+            node.store.absent_servers._has_same_features = partial(asyncio.sleep, 0.01)
         node._publish = partial(self._publish, node._publish)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node
