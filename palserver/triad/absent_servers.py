@@ -1,4 +1,4 @@
-"""Ask the triad's servers that have not appeared in etcd for their status over HTTP.
+"""Ask servers that are named in the license, but missing from etcd, for their status over HTTP.
 
 When a site grows from one server to three, the old server may still run alone, or be unable to
 reach etcd. The new servers must learn of that, or they would grant its seats a second time. The

@@ -114,8 +114,9 @@ class TriadAdministration(Administration):
     def _lost_events(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
         """Yield a warning for each former master whose events ``palserver events`` cannot show.
 
-        When a machine is replaced, the events in its state folder are lost. The sign is that no
-        running server has the usage history file that the master had.
+        When a machine is replaced, the events in its state folder are lost. etcd records the id of
+        each master's usage history file, which is in the same folder. A master counts as replaced
+        if no running server has the file with that id.
 
         Args:
             since_us: The start of the requested period, in microseconds since 1970. A master that
@@ -180,10 +181,11 @@ class TriadAdministration(Administration):
         return own
 
     async def _reread_all(self, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Let all three servers reread, and return this server's result with the current warnings.
+        """Run a reread on all three servers, and return this server's result.
 
-        Raises PalError if a server refuses its new files, or does not answer although it has run in
-        this triad before.
+        The warnings in the result are updated after the other two servers have reread. Raises
+        PalError if a server rejects the changed license or settings, or does not answer. A server
+        that has never run in this triad, such as a new machine, need not answer.
         """
         node = self._node
         self._rereads += 1
@@ -259,7 +261,11 @@ class TriadAdministration(Administration):
 
 
 def _failures(outcomes: Mapping[str, Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield the name of each server that has not executed a command, with the reason."""
+    """Yield the name of each server that has not executed a command, with the reason.
+
+    ``outcomes`` has each server's answer to the administrator's command, by server name. An answer
+    without a ``result`` is a failure.
+    """
     for name, outcome in outcomes.items():
         if "result" not in outcome:
             why = outcome.get("error", "It does not answer.")

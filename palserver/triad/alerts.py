@@ -1,4 +1,8 @@
-"""The warnings of a triad about seats that may be in use without being counted. No I/O."""
+"""Warnings for a triad's status about missing servers, and about seats that may be uncounted.
+
+Seats can be in use without being counted after etcd has lost data, or while a single server grants
+the same seats as the triad. This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,12 @@ _JOIN = "Start it with the license for three and its old state folder."
 
 
 def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[str]:
-    """Warn while a server writes seats back to an etcd that has lost them, and for a day after."""
+    """Yield warnings for the status that etcd has lost seats, as after a restore from a backup.
+
+    One warning shows while a server writes the seats back to etcd from its local copy. Another
+    shows for a day after that. ``meta`` has the time of the writing, and ``wall_s`` is the present
+    time.
+    """
     if roster.repairer:
         yield "etcd lacks seats: it is new or restored. A server is writing its copy."
     if wall_s < meta.repaired_s + SHOWN_S:

@@ -79,10 +79,12 @@ class Election:
     def is_master(self) -> bool:
         """Whether this server may grant and renew seats now.
 
-        Each call compares the clock with the end of this server's etcd lease. A timer would be too
-        late when the process was frozen: on waking, it may handle a client's renewal first. It must
-        not confirm that renewal, since a new master may have freed the seat meanwhile.
+        It is False as soon as this server's etcd lease may have ended, even if the server has not
+        heard from etcd since.
         """
+        # The clock is read here each time, because a timer would be too late when the process was
+        # frozen. On waking, the process may handle a client's renewal before the timer. It must not
+        # confirm that renewal, since a new master may have freed the seat meanwhile.
         return self.fence is not None and clock.elapsed_s() < self.valid_until
 
     @property
@@ -93,7 +95,8 @@ class Election:
     def next_term(self) -> asyncio.Future[Term]:
         """Stop being master, and return a future that is set when this server is elected again.
 
-        The server runs for master until the future has its result or is cancelled.
+        The future's result is the new term. The server takes part in elections only while the
+        future is pending, so cancelling the future withdraws it.
         """
         self.fence = None
         self._awaited_term = asyncio.get_running_loop().create_future()
@@ -159,7 +162,11 @@ class Election:
 
     @property
     def _must_yield(self) -> bool:
-        """Whether this server must give up the master key, or hand over to the primary."""
+        """Whether this server must give up the master key, if it has it.
+
+        That is so if it may not be master at all, for example as the tertiary. It is also so if the
+        license has PRIMARY_IS_MASTER, and the primary is ready to take over.
+        """
         roster = self.roster
         if not roster.may_hold_key:
             return True

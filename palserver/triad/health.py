@@ -1,4 +1,4 @@
-"""Find out why etcd does not work, in words for its administrator, and free its space."""
+"""Diagnose faults of etcd and word them for the administrator; free space when etcd is full."""
 
 from __future__ import annotations
 
@@ -66,9 +66,10 @@ class Health:
         self.member_faults: Callable[[], Sequence[str]] = tuple
 
     def note_answer(self, took_s: float) -> None:
-        """Note how long a request to etcd took, and warn for a while after two slow ones in a row.
+        """Record that a request to etcd took ``took_s`` seconds, to notice when etcd is slow.
 
-        One slow answer is normal while etcd elects a leader.
+        After two slow answers in a row, the status warns for 10 s. A single slow answer causes no
+        warning, since that is normal while etcd elects a leader.
         """
         if took_s > SLOW_S and self._was_slow:
             self._slow_until = clock.elapsed_s() + SLOW_SHOWN_S
@@ -132,8 +133,8 @@ class Health:
     async def _note_versions(self) -> None:
         """Remember which version of etcd each etcd member runs, for warnings about versions.
 
-        A member that is down keeps its last known version, since that version may be why it is
-        down.
+        A member that is down keeps its last known version. It may have crashed because that version
+        does not fit the other members, and the warning about the mismatch must then stay.
         """
         self._versions = {url: v for url, v in self._versions.items() if url in self._statuses}
         for url, status in self._statuses.items():
@@ -156,9 +157,10 @@ class Health:
         return ""
 
     async def check(self, *, may_clean: bool) -> None:
-        """Ask each etcd member for its status: every 10 s, or at each call while there is a fault.
+        """Ask each etcd member for its status, and record its faults and its version.
 
-        With ``may_clean``, also try to free the space of a full etcd.
+        While etcd has no known fault, this does nothing if the last check was under 10 s ago. If
+        ``may_clean`` is true and etcd is out of space, it also tries to free space in etcd.
         """
         etcd = self._etcd
         now = clock.elapsed_s()
@@ -188,11 +190,12 @@ class Health:
                 cleaning.cancel()
 
     async def _probe(self) -> bool:
-        """Try a small write to etcd, and return True unless etcd is out of space.
+        """Find out by a small write whether etcd is out of space, and set ``is_full``.
 
-        etcd's own alarm for a full database is not used, since only a user with etcd's root role
-        may read it.
+        Returns True if etcd has space, and False if it is full. If the write fails for another
+        reason, ``is_full`` keeps its value.
         """
+        # etcd's list of alarms would tell too, but only a user with etcd's root role may read it.
         try:
             await self._etcd.transact([self._etcd.put("probe", b"1")])
             self.is_full = False
@@ -201,10 +204,11 @@ class Health:
         return not self.is_full
 
     async def _clean(self) -> None:
-        """Free etcd's space: drop its old revisions, shrink its files, and end its alarm.
+        """Free space in a full etcd, so that it accepts writes again.
 
-        It does nothing when another application also stores data in this etcd, since that
-        application may need the old revisions.
+        This drops the old revisions of all etcd keys, shrinks etcd's database files, and clears
+        etcd's "out of space" alarm. It does nothing if other software also stores data in this
+        etcd, since that software may need the old revisions.
         """
         etcd = self._etcd
         # From the key "\0" to the end "\0" is etcd's way to select all keys.

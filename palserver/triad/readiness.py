@@ -1,14 +1,15 @@
 """Decide whether a server that follows the master may show the state ``standby``.
 
-Administrators stop a machine when the status shows one master and two standbys. So that word must
-mean that the triad can do without any one machine. A server can follow the master long before that,
-because it also reaches etcd through the members on the other two machines:
+Administrators take one master and two standbys in the status as a sign that they may stop a
+machine. So a server must show ``standby`` only if the triad would survive the loss of any one
+machine. Having the current seat table is not enough for that, as this case shows:
 
 1. A new machine starts. Its server joins at once, but its etcd member needs some seconds.
 2. The administrator sees two standbys, and stops the master with its member.
 3. One member is left, so etcd has no quorum. Two servers run, and nobody serves.
 
-A server that is not ready shows ``starting``. It still names the master and parks requests.
+So a server shows ``starting`` until it is ready. Meanwhile it still tells clients which server is
+master, and parks their requests.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ def find_own_url(urls: Sequence[str], host: str, other_hosts: Sequence[str]) -> 
     """Return which of the etcd members at ``urls`` runs on this machine, judged by host names.
 
     This is for an etcd that the administrator runs. ``host`` is the host on this server's SERVER
-    line, and ``other_hosts`` are the hosts on the other two lines. The result is the member's URL.
-    It is empty if etcd runs on other machines, or if the names leave it open.
+    line, and ``other_hosts`` are the hosts on the other two lines. The result is the one URL that
+    matches ``host`` and none of ``other_hosts``. It is empty if no URL or several URLs do.
     """
 
     def is_on(url: str, server_host: str) -> bool:
@@ -108,7 +109,7 @@ class OwnVote:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether this machine's etcd member has been out of etcd's quorum long enough to warn."""
+        """Whether this machine's etcd member has not worked for over 3 s, so a warning is due."""
         return not self.counts and clock.elapsed_s() > self._missed_since + PATIENCE_S
 
 

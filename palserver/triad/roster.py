@@ -1,8 +1,8 @@
-"""Which servers of a triad run, and what follows from that.
+"""Which servers of a triad are running, and the conclusions that a server draws from that.
 
-It decides whether there is a quorum, which role each server has, and which server must bring back
-seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `Roster` at each
-poll of etcd.
+A `Roster` tells whether there is a quorum, which role each server has, and which server must bring
+back seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `Roster` at
+each poll of etcd.
 """
 
 from __future__ import annotations
@@ -92,11 +92,11 @@ class Roster:
 
     @property
     def peers(self) -> list[Presence]:
-        """The running servers that are in this server's license, and have this server in theirs.
+        """The other running servers with which this server can form a quorum.
 
-        This server and any one of them make a quorum. Both licenses must agree, for the case that a
-        machine was replaced but still runs with the old license. The other servers' new license
-        does not name that machine, so it finds no quorum.
+        A server counts only if its license and this server's license name each other. For example,
+        a machine that was replaced may still run with the old license. The new license of the other
+        servers does not name it, so it has no peers and cannot serve.
         """
         named = [each for each in self.others.values() if each.server in self.own.servers]
         return [each for each in named if self.own.server in each.servers]
@@ -144,10 +144,11 @@ class Roster:
 
     @property
     def order(self) -> list[str]:
-        """The ids of the primary, the secondary and the tertiary.
+        """The ids of the primary, the secondary and the tertiary, in that order.
 
-        If the licenses list the servers in different orders, two could take themselves for the
-        primary. So all then use the alphabetical order.
+        This is normally the order of the SERVER lines. If the servers' licenses have those lines in
+        different orders, two servers could each take the role of primary. In that case, all servers
+        sort the lines by host name.
         """
         return self.own.alphabetical if self.has_order_mismatch else self.own.servers
 
@@ -165,13 +166,12 @@ class Roster:
         """Whether the seat table in etcd belongs to another triad.
 
         That happens when two triads are given the same key prefix in etcd. This server must then
-        neither serve from the table nor copy it. The sign is that the license of the table's last
-        master names none of the servers in this server's license.
-
-        A triad that has changed all its ports shows the same sign, since the port is part of a
-        server's id. So the table still counts as this triad's if one of its running servers has
-        been the table's master, and no server with an old id is running.
+        neither serve from the table nor copy it. The table records the ids of the three servers
+        that use it, and normally counts as foreign if none of them is in this server's license.
         """
+        # A server's id includes its port, so a triad that has changed all three ports finds only
+        # unknown ids too. The table is still its own if one of its running servers has been the
+        # table's master, and no server with one of the recorded ids is running.
         meta = self.lineage.meta
         owners = {*meta.servers}
         if not owners or not owners.isdisjoint(self.own.servers):
@@ -206,10 +206,10 @@ class Roster:
 
     @property
     def is_primary_ready(self) -> bool:
-        """Whether the primary runs and has loaded the seat table; False on the primary itself.
+        """Whether another server is the primary, is running, and has loaded the seat table.
 
-        It is also False when the licenses disagree, so that the server which is the primary in this
-        server's license does not take itself for the primary.
+        That server must also regard itself as the primary. It may not, if its license has other
+        SERVER lines than this server's license.
         """
         primary = self.others.get(self.order[0])
         if primary is None or not primary.is_ready:
@@ -218,12 +218,14 @@ class Roster:
 
     @property
     def is_primary_due(self) -> bool:
-        """Whether the primary is back, and must become master because of PRIMARY_IS_MASTER.
+        """Whether the license has PRIMARY_IS_MASTER, and the primary is ready to take over.
 
-        The handover waits until the etcd member on the primary's machine counts for etcd's quorum.
-        If it came sooner, the status would show one master and two standbys while only two etcd
-        members work. An administrator might then stop a standby, and etcd would lose its quorum.
+        The primary is ready when it runs, has loaded the seat table, and has a working etcd member
+        on its machine. On the primary itself, the result is False.
         """
+        # After a handover, the status shows one master and two standbys, so an administrator may
+        # stop a standby. If the primary's etcd member did not work yet, only one member would be
+        # left, and etcd would lose its quorum.
         is_wanted = self.own.primary_is_master and self.is_primary_ready
         return is_wanted and self.others[self.order[0]].has_vote
 
@@ -231,8 +233,8 @@ class Roster:
     def master_lacks_vote(self) -> bool:
         """Whether another server is master, and its etcd member does not count for etcd's quorum.
 
-        A server can be elected through the members on the other two machines, for example a new
-        primary whose member is still joining. etcd then needs both of these machines.
+        A server can become master before its own etcd member works, because it also reaches etcd
+        through the other two members. etcd then loses its quorum if either of those two stops.
         """
         master = self.others.get(self.master)
         return master is not None and not master.has_vote

@@ -170,11 +170,11 @@ class EtcdStore:
         return self._replica.stored.table.in_use(feature) if self._replica.stored else 0
 
     def note_search(self, call: ClientCall) -> None:
-        """Note a request from a client that is searching for the master.
+        """Pass a request from a client that searches for the master to `SnapshotResetDetector`.
 
-        When all three machines were rolled back to an earlier state of their disks, running clients
-        refuse the master as outdated, and keep searching. The status warns if these requests show
-        that.
+        If all three machines were rolled back to snapshots of their disks, the master has an older
+        term than running clients have seen. Those clients ignore it and keep searching. The
+        detector notices that from their requests, and the status then shows a warning.
         """
         if self.view().master:
             self._snapshot_reset.note(call, self.roster.lineage, is_master=self.is_master())
@@ -182,8 +182,8 @@ class EtcdStore:
     def view(self) -> View:
         """Return what the status says of the triad: the master, the quorum and the warnings.
 
-        Once this server's etcd lease may have ended, the result has no quorum, even if the present
-        poll still waits for etcd's answer.
+        The result comes from the last successful poll of etcd. If that poll is so long ago that
+        this server's etcd lease may have ended, the result says that there is no quorum.
         """
         if self._view.quorum and clock.elapsed_s() >= self._election.valid_until:
             self.health.failure = self.health.failure or "no answer within the lease"
@@ -240,8 +240,9 @@ class EtcdStore:
     def _next_poll_at(self, last_began: float) -> float:
         """Return when to poll etcd again, after a poll that began at ``last_began``.
 
-        That is when this server's etcd lease must be renewed. If the master is lost, and this
-        server may take over before that renewal, it is the time of the takeover.
+        Normally that is when this server's etcd lease is due for renewal. After the master key has
+        vanished, this server must wait until the old master has surely stopped. If that wait ends
+        before the renewal is due, the result is the end of the wait.
         """
         vacant_at = self.session.vacant_at(self.roster.lineage.last_write.token)
         renew_at = self.session.renewed_at + self._poll_s
@@ -373,10 +374,11 @@ class EtcdStore:
         await asyncio.sleep(ASK_LONE_S if asked.lone.names else ASK_ABSENT_S)
 
     def _note_progress(self) -> None:
-        """Poll etcd at once after the replica has changed, if this server may be waiting for that.
+        """Decide, after the replica has been updated, whether to poll etcd at once.
 
-        If no other server is master, a current replica may let this server be elected. And a server
-        that has just loaded the seat table must tell the others that it is ready.
+        The poll is brought forward in two cases. If no other server is master, this server may now
+        have the current seat table that it needs to be elected. If this server has just loaded the
+        seat table, the poll tells the other servers that it is ready.
         """
         if self.roster.master in {"", self.own.server} or not self.roster.own.is_ready:
             self.wake()
@@ -423,10 +425,11 @@ class EtcdStore:
 
     @property
     def _is_standby(self) -> bool:
-        """Whether this server may show ``standby`` while it follows a master.
+        """Whether the status may show this server as ``standby``, and not as ``starting``.
 
-        One master and two standbys tell the administrator that any machine may be stopped. So the
-        etcd members of this server and of the master must both vote.
+        One master and two standbys tell the administrator that any one machine may be stopped. So
+        the etcd members on this machine and on the master's machine must both work. A primary or
+        secondary must also be able to take over as master.
         """
         if not self.vote.counts or self.roster.master_lacks_vote:
             return False
@@ -443,7 +446,11 @@ class EtcdStore:
         return has_table and not roster.depends_on_master and not self.health.is_full
 
     def _readiness_warnings(self) -> Iterator[str]:
-        """Yield a warning for each lasting reason why this server is not ready for a failover."""
+        """Yield a warning for each reason why the triad could not do without its master now.
+
+        Only this server's own faults are covered: its etcd member does not work, its replica lags
+        behind etcd, or its license does not fit the other standby's license.
+        """
         if self.health.failure:
             return
         if self.vote.is_overdue:
