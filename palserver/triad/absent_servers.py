@@ -4,9 +4,9 @@ When a site grows from one server to three, the old server may still run alone, 
 reach etcd. The new servers must learn of that, or they would grant its seats a second time. The
 same holds later for a server that has left the triad; see `lone_servers`.
 
-The TLS certificate of the answering server is not checked, since a forged answer could only cause a
-warning, delay an election or raise its term. The warning names the address that has answered, so
-that the administrator can tell whether it is the right machine.
+The TLS certificate of the answering server is not checked. A forged answer could only cause a
+warning, delay an election, or make the next term's number higher. The warning names the address
+that has answered, so that the administrator can tell whether it is the right machine.
 """
 
 from __future__ import annotations
@@ -43,9 +43,10 @@ class AbsentServers:
         has_tls: Whether HTTPS is tried before HTTP.
         singles: The servers that served the triad's features as single servers when they were last
             asked.
-        lone: Those servers, and any that has only just stopped serving in that way.
-        lone_term: The highest term that such a server has reported.
-        lone_table: The cluster id and the term in the latest answer of such a server.
+        lone: The servers for which the triad elects no master. They are the servers in ``singles``,
+            and any that has left ``singles`` in the last 10 s and may only be restarting.
+        lone_term: The highest term that a server in ``singles`` has ever reported.
+        lone_table: The cluster id and the term in the latest answer from a server in ``singles``.
         with_table: The servers whose status has shown a term above 0, so that they may have granted
             seats. They stay in this set when they stop answering, since they may be restarting.
         answers: For each server in ``with_table``, a text for warnings. It gives the URL that has
@@ -108,8 +109,9 @@ class AbsentServers:
     async def _has_same_features(self, url: httpx.URL) -> bool:
         """Whether the server at ``url`` has a valid license for one of the triad's features.
 
-        If its license has ended, or is for another product, the triad must not leave its users to
-        that server.
+        A triad elects no master while one of its machines grants the same seats as a single server.
+        If that machine's license has ended or is for another product, it grants none of them, and
+        the triad must serve. The result is also True if the answer does not tell.
         """
         valid = read_valid_features((await get(url, "/metrics")).decode(), clock.wall_s())
         return valid is None or not valid.isdisjoint(self.features)

@@ -38,13 +38,14 @@ def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[st
 
 
 def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers) -> str:
-    """Return why a triad elects no master; empty if it waits for no server.
+    """Return a message that the triad elects no master because it waits for one of its servers.
 
-    When a site grows from one server to three, the new triad waits for the old server to join, so
-    that its held seats are not granted twice. The text names that server, and the URL at which it
-    has answered. ``names`` has the ``port@host`` of each server id.
+    The triad waits in two cases, so that no seat is granted twice. A new triad waits until the
+    site's old single server has joined it with its held seats. And any triad waits while one of its
+    three machines grants the same seats as a single server.
 
-    Later, the triad waits only for a server that serves alone.
+    The message names that server; ``names`` has the ``port@host`` of each server id. The result is
+    empty if the triad waits for no server.
     """
     if not roster.awaited:
         lone = [names[each] for each in absent_servers.lone.names]

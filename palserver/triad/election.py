@@ -177,9 +177,11 @@ class Election:
 
     @property
     def _holds_back(self) -> bool:
-        """Whether no term may begin, because a machine of the triad serves the same seats alone.
+        """Whether this server must not become master, because a single server grants its seats.
 
-        A term that has already begun goes on, and lost seats may still be written back to etcd.
+        That happens when one of the triad's three machines runs with a license for one server. The
+        result is False if this server is already master, and while lost seats must be written back
+        to etcd.
         """
         return bool(self.absent_servers.lone.names) and not (self.fence or self.roster.repairer)
 

@@ -1,4 +1,4 @@
-"""Keep a triad from electing a master while one of its machines serves alone. No I/O.
+"""Keep a triad from electing a master while one of its machines runs as a single server. No I/O.
 
 A *lone server* is named in the triad's license, but runs with a license for one server and grants
 the same seats. Example:
@@ -8,8 +8,9 @@ the same seats. Example:
 3. lic1 and lic3 start again. Their seat table lacks those seats, so a master would grant them a
    second time. It would not help if lic2 held back now, since its seats stay valid.
 
-So the side that serves goes on, and the other side holds back. The two never wait for each other,
-because a single server that holds back is no lone server.
+So the triad holds back for as long as lic2 serves. The triad and a single server never both wait
+for each other: a single server that holds back grants nothing, and so does not count as a lone
+server.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from palserver.site.former_servers import LINGER_S
 
 
 class LoneServers:
-    """The lone servers for which a triad holds back.
+    """Tracks the machines of a triad that run as single servers and grant the triad's seats.
 
     Attributes:
-        names: For the id of each such server, the ``port@host`` that it gives itself.
+        names: The ``port@host`` of each such machine, by its server id. While there is one, the
+            triad elects no master.
     """
 
     def __init__(self) -> None:
@@ -32,9 +34,10 @@ class LoneServers:
         self._silent_since: dict[str, float] = {}
 
     def update(self, serving: Mapping[str, str], now: float) -> None:
-        """Note which servers have just answered as lone servers, in the form of ``names``.
+        """Record which machines of the triad have just been found running as single servers.
 
-        A server that no longer does still counts for `LINGER_S`, since it may only be restarting.
+        ``serving`` maps the id of each to its ``port@host``. A machine that was recorded earlier
+        and is missing from ``serving`` stays recorded for 10 s, since it may only be restarting.
         """
         self._silent_since = {
             server: min(self._silent_since.get(server, NEVER), now)
@@ -45,5 +48,9 @@ class LoneServers:
         self.names = {server: self.names[server] for server in recent} | {**serving}
 
     def forget(self, server: str) -> None:
-        """Stop waiting for a server that has answered as a member of a triad."""
+        """Stop counting the machine with the id ``server`` as a single server, without any delay.
+
+        This is for a machine whose status shows that it runs with a license for three servers
+        again.
+        """
         self.names.pop(server, None)

@@ -49,10 +49,10 @@ ASK_ABSENT_S = 3.0
 """The pause before absent servers are asked for their status again."""
 
 ASK_LONE_S = 1.0
-"""That pause while the triad holds back for a server that serves alone."""
+"""The pause between status requests while a machine of the triad runs as a single server."""
 
 QUORUM_GAP_S = 2.0
-"""A server that has lacked a quorum for longer asks the other two before it runs for master.
+"""After this long without a quorum, a server asks the others for their status before an election.
 
 A shorter gap can be part of a failover, which must not wait for the lost master's answer.
 """
@@ -308,7 +308,12 @@ class EtcdStore:
     # --- background loops -------------------------------------------------------------------------
 
     async def _note_quorum(self) -> None:
-        """Have the other servers asked anew, if this server has a quorum after a time without."""
+        """Ask the other two servers for their status anew, if this server has regained a quorum.
+
+        While the triad had no quorum, one of them may have begun to grant the same seats as a
+        single server. So this server does not run for master until they have been asked. A loss of
+        the quorum for under 2 s is ignored.
+        """
         if self.roster.peers:
             if clock.elapsed_s() > self._quorum_until + QUORUM_GAP_S:
                 await self._absence_loop.stop()
