@@ -119,7 +119,9 @@ def choose_session(
         features = {each.grant.feature for each in records if each.grant.cluster == cluster}
         if features and route.verifier is not None:
             asked = {new_id(): each for each in features}
-            flow = fetch_cluster(route.new_context(), asked, now=monotonic(), timeout_s=timeout_s)
+            # If only one of three names answers, and lacks the features, this takes all its time.
+            half_s = timeout_s / 2
+            flow = fetch_cluster(route.new_context(), asked, now=monotonic(), timeout_s=half_s)
             unlicensed = features - (yield from flow)[1]
     # Default clients share a session, and the leases of other INI files must not follow this one.
     is_alone = all(each.origin.settings is settings for each in records)

@@ -69,10 +69,20 @@ class SourceFinder(Origin):
           and that session sends the claim.
         - No servers are configured.
 
+        A lost lease sends no claim if a single server has replaced its triad, since the session's
+        follower then asks that server for a seat.
+
         Returns a pair: True if the caller should send the claim, and the present monotonic time.
         """
         session, grant = self.session, record.grant
         if not grant.is_local:
+            # The server that has replaced the triad would grant the claim, and this session would
+            # ignore its answer. The follower could then wait for ever for the seat that this took.
+            if session.knowledge.is_superseded and session.leases.lacks_seat(record):
+                session.leases.withdraw_claim(record, now)
+                reason, error = record.lost_reason, record.error
+                session.leases.refuse_claim(record, reason, now=now, is_final=False, error=error)
+                return False, now
             # For a lease whose claim has failed before, the session's follower reads the settings.
             if not session.leases.lacks_seat(record):
                 yield from take_new_key(record)

@@ -17,7 +17,7 @@ from math import inf
 
 from palclient.core.checkout import LEAST_POLL_S, give_back, sleep
 from palclient.core.error_messages import explain_no_seat
-from palclient.core.flow import Flow, Outcome, Step
+from palclient.core.flow import Flow, Step
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import Phase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
@@ -176,7 +176,7 @@ def _claim(
         if ended.may_have_acted and not record.reacquire:
             # Nobody will claim it again, and the seat must not stay taken.
             leases.give_up(request.id, now=ended.now)
-        elif isinstance(ended, Unanswered) and _is_only_unsigned(ended):
+        elif isinstance(ended, Unanswered) and ended.is_only_unsigned:
             # A server whose license has lost the feature still has the old seat. Each claim under
             # its id would renew it, although the lease may not use it.
             leases.withdraw_claim(record, ended.now)
@@ -190,13 +190,6 @@ def _claim(
     else:
         refuse("unexpected answer to a claim", is_final=False)
     return ended.now
-
-
-def _is_only_unsigned(ended: Unanswered) -> bool:
-    """Return whether the request got answers, but none with a valid signature and license."""
-    return not ended.answered and any(
-        each.outcome == Outcome.NOT_SIGNED.value for each in ended.probes
-    )
 
 
 def keep_returning(leases: LeaseTable, context: RequestContext, *, now: float) -> Flow[None]:

@@ -351,7 +351,7 @@ def fetch_cluster(
     request = RenewRequest(ids=tuple(features), features=named)
     ended = yield from ask_within(request, context, now=now, timeout_s=timeout_s)
     if isinstance(ended, Unanswered):
-        if ended.lacks_feature:
+        if ended.lacks_feature or (named and ended.is_only_unsigned):
             return "", set()
         raise error_messages.explain_unavailable(request, ended)
     # With publisher keys, the results for features that the server lacks have been removed.

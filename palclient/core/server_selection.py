@@ -101,6 +101,13 @@ class Unanswered(Value):
     now: float
     lacks_feature: bool = False
 
+    @property
+    def is_only_unsigned(self) -> bool:
+        """Whether the request got answers, but none with a valid signature and license."""
+        return not self.answered and any(
+            each.outcome == Outcome.NOT_SIGNED.value for each in self.probes
+        )
+
 
 class Served(Value):
     """The result of a request that the current master has answered, with a grant or a refusal.

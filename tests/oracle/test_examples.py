@@ -113,6 +113,21 @@ def test_a_lease_accepts_the_new_authority_in_its_ca_file(program, site, reacqui
     assert lease.valid
 
 
+@pytest.mark.parametrize("words", ["sync", "checkout keys"])
+def test_a_lost_lease_gets_the_last_seat_of_a_server_that_has_replaced_its_triad(
+    program, site, words
+):
+    site.add_dead_names()
+    lease = program.hold(words, "F")
+    site.stop(0)
+    site.wait(site.world.ttl_s + 1)
+    site.sell(1, "one seat")
+    site.start(1)
+    site.point(0, 1)
+    site.wait(PROMISED_S)
+    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 1))
+
+
 @BOTH
 def test_usage_follows_a_redirect(program, site, kind):
     assert succeeds(program, kind, "usage")
@@ -121,6 +136,14 @@ def test_usage_follows_a_redirect(program, site, kind):
     site.stop(0)
     report = site.world.finish(program.get_caller(kind).client.usage())
     assert {each.feature for each in report} == {"F", "B"}
+
+
+def test_usage_follows_to_the_only_server_of_three_names_which_has_lost_a_feature(program, site):
+    site.add_dead_names()
+    program.hold("sync keys", "F")
+    site.sell(0, "only module")
+    site.relocate(0, renames=True)
+    assert succeeds(program, "sync keys", "usage")
 
 
 @BOTH
