@@ -115,7 +115,14 @@ def choose_session(
     cluster, records = session.knowledge.topology.cluster or "", session.leases.list_all()
     unlicensed: set[str] = set()
     if route.knowledge is not session.knowledge:  # else only the access key has changed
-        cluster = yield from _find_cluster(route, timeout_s, since)
+        try:
+            cluster = yield from _find_cluster(route, timeout_s, since)
+        except TriadUnavailable:
+            # The route may remember a cluster that a single server has replaced since.
+            if not route.knowledge.is_superseded:
+                raise
+            route = session.family.renew_route(route)
+            cluster = yield from _find_cluster(route, timeout_s, since)
         features = {each.grant.feature for each in records if each.grant.cluster == cluster}
         if features and route.verifier is not None:
             asked = {new_id(): each for each in features}
@@ -145,6 +152,7 @@ def _find_cluster(route: Route, timeout_s: float, since: float) -> Flow[str]:
     answer, now = route.answer, monotonic()
     if answer is None or not (_is_serving(route) or answer.at > since):
         context = route.new_context(is_isolated=True)
+        context = replace(context, on_silence=lambda: route.knowledge.is_superseded)
         try:
             cluster, _ = yield from fetch_cluster(
                 context, {new_id(): ""}, now=now, timeout_s=timeout_s

@@ -128,6 +128,33 @@ def test_a_lost_lease_gets_the_last_seat_of_a_server_that_has_replaced_its_triad
     assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 1))
 
 
+def test_a_borrowing_without_an_answer_keeps_no_seat_at_the_server_after_its_lender(program, site):
+    site.add_dead_names()
+    lease = program.hold("sync", "F")
+    site.sell(1, "one seat")
+    site.start(1)
+    site.disturb("deaf", 3)
+    program.borrow(0)
+    site.stop(0)
+    site.point(0, 1)
+    # The first request to end the loan takes that seat, until the server lets it expire.
+    site.wait(2 * site.world.ttl_s + PROMISED_S)
+    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 1))
+
+
+def test_a_refresh_finds_a_server_that_is_back_under_one_of_three_names(program, site):
+    site.add_dead_names()
+    lease = program.hold("sync", "F")
+    site.start(1)
+    site.point(0, 1)
+    site.stop(0)
+    assert succeeds(program, "sync")
+    site.mend(0)
+    site.wait(PROMISED_S)
+    lease.refresh(timeout=3)
+    assert (lease.valid, lease.grant.cluster) == (True, find_cluster(site, 0))
+
+
 @BOTH
 def test_usage_follows_a_redirect(program, site, kind):
     assert succeeds(program, kind, "usage")

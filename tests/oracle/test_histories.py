@@ -7,7 +7,7 @@ from tests.oracle.running import check_seed
 
 # The histories of these seeds have found faults.
 QUICK = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
-LONG = [seed for seed in range(90) if seed not in QUICK]
+LONG = [seed for seed in range(90) if seed not in QUICK] + [2067, 5131, 5140]
 
 
 @pytest.mark.parametrize(

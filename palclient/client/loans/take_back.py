@@ -51,7 +51,9 @@ class TakeBack:
 
         If possible, the running lease keeps the loan's seats. Raises PalError if no master answers.
         """
-        if self._was_asked or not self._is_wanted or not (yield from self._ask(servers)):
+        # A server that has replaced the lender would grant a seat, which the lease could not use.
+        may_ask = not (self._was_asked or servers.session.knowledge.is_superseded)
+        if not (may_ask and self._is_wanted and (yield from self._ask(servers))):
             try:
                 yield from servers.give_back(self._seat.id, self._seat.feature)
             except PalError:
