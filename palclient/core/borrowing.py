@@ -123,7 +123,7 @@ class TakeBackRequest(Value):
     replaces: str
 
     def http(self) -> tuple[str, str, Mapping[str, object]]:
-        """Return the HTTP method, path and JSON body: a checkout that also names the loan."""
+        """Return the method, path and JSON body of ``checkout``, with the loan's id added."""
         method, target, body = self.checkout.http()
         return method, target, {**body, "replaces": self.replaces}
 

@@ -797,7 +797,7 @@ class LeaseTable:
             record.is_asked = False
 
     def withdraw_claim(self, record: LeaseRecord, now: float) -> None:
-        """Make the servers free whatever a lost lease's earlier claims may have got.
+        """Give back any seats that a lost lease's earlier claims may have taken at a server.
 
         The return of the lease's checkout id is queued. The lease gets a new checkout id for its
         later claims.

@@ -97,9 +97,10 @@ class SignedLicense(Value):
 
 
 def _read_features(request: HttpRequest) -> Mapping[str, str]:
-    """Return the features that an HTTP request is about, keyed by checkout id.
+    """Return the features that an HTTP request is about, as the values of a mapping.
 
-    For a checkout or a request to borrow, the only key is the request's path.
+    A renewal or a return can concern many checkouts, and its keys are their ids. A checkout or a
+    request to borrow has one feature, whose key is the request's path.
     """
     if request.method != "PUT":
         return request.features

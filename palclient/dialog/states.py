@@ -1,8 +1,8 @@
 """The states of the license dialog, for ``acquire`` and for ``show_license``.
 
 A view calls `Acquisition.advance` many times a second, draws the `Page` that it gets, and reports
-the user's choices with `Acquisition.press`. Nothing here waits for a server or refers to a window,
-so no other thread ever holds an object of a toolkit.
+the user's choices with `Acquisition.press`. Slow work, such as a checkout, runs on worker threads.
+This module never refers to a window, because only the thread of Tk or Qt may touch their objects.
 """
 
 from __future__ import annotations

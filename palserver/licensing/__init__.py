@@ -20,8 +20,9 @@ The way of one checkout::
        |
     decision         the reply (from grant_reply), the records, and the events for usage_log
 
-Queued checkouts, checkouts that share the seats of another, and removed ids are records of the same
-table, in pools of their own. So they are stored, and outlast a failover, as seats do.
+The seat table also has records that take no seat: queued checkouts, checkouts that share the seats
+of another, and the ids of checkouts that the administrator has removed. Each kind has a reserved
+pool name. They are in that table so that they are stored, and outlast a failover, as seats do.
 
 Nothing here does I/O or writes to the seat table. ``serving.master`` applies a decision's records
 before it asks for the next one, stores them, and only then sends the reply. The store refuses the

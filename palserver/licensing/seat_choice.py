@@ -134,10 +134,10 @@ class _Plan:
     """What the search for the seats of one checkout has decided so far.
 
     Attributes:
-        spare: For each set of rival orders, how many more of its seats may be held at a time. It is
-            negative when too many are held, as can happen after a new license.
-        left: The numbers of the held seats whose holders must not be asked to make way. Either they
-            are being moved already, or their seats already count as free for this checkout.
+        spare: Rival orders share one limit of seats. This has, for each such limit, how many more
+            seats it allows. It is negative when too many are held, as after a smaller license.
+        left: The numbers of the held seats that the search must skip when it looks for a holder to
+            move. Such a holder is being moved already, or the new checkout takes over its seat.
         filled: The numbers of the free seats that have been given to the checkout, or to holders
             who make way.
     """

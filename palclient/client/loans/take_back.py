@@ -49,7 +49,8 @@ class TakeBack:
     def attempt(self, servers: LoanServers) -> Flow[None]:
         """Try once to end the loan at the servers, and then remove the loan's files.
 
-        If possible, the running lease keeps the loan's seats. Raises PalError if no master answers.
+        The master is asked to hand the loan's seats to the lease that has been using them, so that
+        no other user can take them in between. Raises PalError if no master answers.
         """
         # A server that has replaced the lender would grant a seat, which the lease could not use.
         may_ask = not (self._was_asked or servers.session.knowledge.is_superseded)
