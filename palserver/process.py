@@ -225,6 +225,7 @@ def _open_node(
     from palserver.triad.node import TriadNode, open_store
 
     node = TriadNode(settings, files, open_store(settings, files), debug_log, port=port)
+    node.store.absent_servers.lone_term = servers.term
     return node, TriadAdministration(node, lock, servers, member)
 
 

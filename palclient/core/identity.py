@@ -174,6 +174,7 @@ def compare_links(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:
         (position, node)
         for position, node in enumerate(nodes)
         if triad is not None and node.cluster == triad.cluster and node.state not in _NOT_LINKED
+        if len(node.triad) != 1
     ]
     findings: dict[frozenset[Role | None], IdentityFinding] = {}
     for position, node in known:
@@ -200,11 +201,15 @@ def find_main_triad(nodes: Sequence[NodeStatus]) -> NodeStatus | None:
     """
     answers = [node for node in nodes if node.reachable]
     sizes = Counter(node.cluster for node in answers)
-    return max(
+    best = max(
         answers,
         key=lambda node: (sizes[node.cluster], node.master is not None, bool(node.term)),
         default=None,
     )
+    if best is None or len(best.triad) != 1:
+        return best
+    # A member that was started with a license for one server keeps the triad's cluster id.
+    return next((e for e in answers if e.cluster == best.cluster and len(e.triad) > 1), best)
 
 
 def _compare(
@@ -231,6 +236,8 @@ def _compare(
         # A new server has a random cluster id until it reaches etcd, also with the right license.
         if node.state in _NOT_LINKED and len(names) > 1 and node.triad == names:
             message = f"{entry} has not joined this triad, and has no quorum"
+    elif len(node.triad) == 1 and len(names) > 1:
+        found, message = Mismatch.OTHER_TRIAD, f"{entry} runs with a license for one server"
     elif same:
         found = Mismatch.SAME_SERVER
         message = f"{entries[same[0]]} and {entry} are the same server{instead}"

@@ -68,6 +68,9 @@ class FormerWatch:
 
     async def look(self) -> None:
         """Ask once, and act on the answers."""
+        # The triad must go beyond this term also after a restart, or running programs refuse it.
+        if (term := self._node.store.view().lone_term) > self.memory.term:
+            self._remember(replace(self.memory, term=term))
         if self.memory.former:
             self._follow(await _ask_former(self.memory, self._node.files))
 

@@ -72,6 +72,7 @@ def judge_change(
     warnings += [
         f"{each.node} has had the same seats as this server, and still runs with another license."
         " If this server has the right license, run `palserver service --uninstall` there."
+        " Otherwise put the right license back here, and restart."
         for each in (*others.starting, *others.idle)
     ]
     return Judgment(changes, problems, warnings, explain_hold(others.serving))

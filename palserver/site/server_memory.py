@@ -68,7 +68,8 @@ class ServerMemory:
             in a triad whose license names this server.
         own_addresses: Each ``port@host`` that this server has had, the present one last.
         cluster: The cluster id that this server had when its SERVER lines last changed.
-        term: The highest term that a former server with that cluster id has reported.
+        term: The highest term that a former server with that cluster id has reported, or a partner
+            that served alone.
     """
 
     lines: Sequence[Line] = ()

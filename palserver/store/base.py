@@ -48,6 +48,7 @@ class View:
         advice: What should be improved some day; unlike an alert, it calls nobody.
         has_other_keys: Whether the access keys of this server differ from the master's.
         gives_way_to: The ``port@host`` of the servers because of which no master is elected.
+        lone_term: The highest term in which a server of the triad was seen to serve alone.
         is_ready: Whether this server does its part in surviving the loss of the master.
     """
 
@@ -63,6 +64,7 @@ class View:
     advice: tuple[str, ...] = ()
     has_other_keys: bool = False
     gives_way_to: tuple[str, ...] = ()
+    lone_term: int = 0
     is_ready: bool = True
 
 

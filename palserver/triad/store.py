@@ -425,6 +425,7 @@ class EtcdStore:
             advice=tuple(self.health.advice()),
             has_other_keys=roster.has_other_keys,
             gives_way_to=tuple(self.absent_servers.lone.names.values()),
+            lone_term=asked.lone_term,
             is_ready=self._is_standby,
         )
 

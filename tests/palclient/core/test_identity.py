@@ -223,3 +223,12 @@ def test_a_server_that_cannot_answer_is_no_cut_link(other: NodeStatus) -> None:
 def test_servers_that_do_not_say_whom_they_hear_have_no_cut_link() -> None:
     """Such as those of another make."""
     assert compare_links([node(PRIMARY), node(SECONDARY), node(TERTIARY)]) == ()
+
+
+def test_a_member_with_a_license_for_one_server_is_named_as_that():
+    alone = replace(node(PRIMARY, triad=("2@b",)), state="master", master=PRIMARY, hears=())
+    first = replace(node(PRIMARY), hears=(TERTIARY,))
+    nodes = [first, alone, replace(node(TERTIARY), hears=(PRIMARY,))]
+    found = compare_identity(parse_servername("1@a,2@b,3@c"), nodes)
+    assert [each.message for each in found] == ["2@b runs with a license for one server"]
+    assert compare_links(nodes) == ()

@@ -81,6 +81,24 @@ def test_they_wait_through_its_restart_and_go_beyond_its_term_when_it_has_stoppe
         assert [each.inspect(each.node.about)["term"] for each in partners] == [term + 1] * 2
 
 
+def test_they_go_beyond_its_term_also_after_their_own_restart():
+    with serving() as history:
+        lone, partners = split(history, 1)
+        run_alone(history, lone)
+        for server in partners:
+            server.start()
+            server.loop.start(server.admin.former.watch())
+        wait(history, 4)
+        term = lone.inspect(lone.node.about)["term"]
+        for server in history.nodes:
+            server.crash()
+        for server in partners:
+            server.start()
+        wait(history, 8)
+        assert states(history) == ["master", "standby"]
+        assert all(each.inspect(each.node.about)["term"] > term for each in partners)
+
+
 def test_a_master_that_has_only_lacked_its_quorum_asks_before_it_goes_on(monkeypatch):
     """It still has the master key, and the answer is slow."""
     look_at = VirtualServer._look_at
