@@ -117,7 +117,16 @@ def compare_answers(
         for node in topology.nodes
     ]
     found = compare_identity(ServerName(endpoints=entries), nodes)
-    return tuple(finding for finding in found if finding.mismatch is not Mismatch.NO_ANSWER)
+    # A member with a license for one server also answers as the primary, but under its own name.
+    reported = [node.name for node in topology.nodes]
+    return tuple(
+        each
+        for each in found
+        if each.mismatch is not Mismatch.NO_ANSWER
+        and (
+            each.mismatch is not Mismatch.SAME_SERVER or reported.count(reported[each.position]) > 1
+        )
+    )
 
 
 def compare_configuration(nodes: Sequence[NodeStatus]) -> tuple[IdentityFinding, ...]:

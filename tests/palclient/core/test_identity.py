@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from palclient.core.identity import Mismatch, compare_identity, compare_links
+from palclient.core.identity import Mismatch, compare_answers, compare_identity, compare_links
+from palclient.core.topology import new_topology
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, NodeStatus, Role
 from palclient.values import replace
@@ -232,3 +233,15 @@ def test_a_member_with_a_license_for_one_server_is_named_as_that():
     found = compare_identity(parse_servername("1@a,2@b,3@c"), nodes)
     assert [each.message for each in found] == ["2@b runs with a license for one server"]
     assert compare_links(nodes) == ()
+
+
+@pytest.mark.parametrize("second, wanted", [("1@a", [Mismatch.SAME_SERVER]), ("2@b", [])])
+def test_two_answers_as_the_primary_are_from_one_server_only_under_one_name(second, wanted):
+    topology = new_topology(parse_servername("1@a,2@b,3@c"))
+    first, other, last = topology.nodes
+    nodes = (
+        replace(first, name="1@a", role=PRIMARY),
+        replace(other, name=second, role=PRIMARY),
+        last,
+    )
+    assert [each.mismatch for each in compare_answers(replace(topology, nodes=nodes))] == wanted
