@@ -69,7 +69,12 @@ class WholeReplies:
     def flush(self) -> None:
         """Send what was written."""
         if self._pieces and not self.is_closing():
-            self._transport.write(b"".join(self._pieces))
+            try:  # noqa: SIM105 - suppress would cost each reply a call
+                self._transport.write(b"".join(self._pieces))
+            except RuntimeError:
+                # A stopping server cancels the connections that are being opened. uvloop may have
+                # read a request from one already, and closes it without setting ``is_closing``.
+                pass
         self._pieces.clear()
 
     def close(self) -> None:
