@@ -41,6 +41,7 @@ def run_example(name: str, *arguments: str) -> Child:
     return Child(PATIENT + start, *arguments)
 
 
+@pytest.mark.long
 def test_the_service_answers_and_returns_its_seat(triad: FakeTriad) -> None:
     """It goes on through a failover, and ends in good order while a client is connected."""
     with run_example("asyncio_service.py", triad.servername) as child:

@@ -315,6 +315,7 @@ def test_a_cancelled_queued_checkout_leaves_the_queue(
 # ----------------------------------------------------------------------------------------- renewals
 
 
+@pytest.mark.long
 def test_a_blocked_event_loop_keeps_the_lease() -> None:
     """The renewal thread renews leases while the event loop is blocked."""
 
@@ -809,6 +810,7 @@ def test_a_silent_master_raises_a_timeout_error(node: NullNode) -> None:
 # ----------------------------------------------------------------------------------------- failover
 
 
+@pytest.mark.long
 def test_checkouts_under_load_survive_a_failover(tmp_path: Path) -> None:
     """API: callers see no error during a failover if the timeout is at least E + 2 s.
 

@@ -390,6 +390,7 @@ def test_a_feature_that_no_server_is_licensed_for_is_denied_without_delay() -> N
     assert (error.code, error.retryable, get_exit_code(error)) == (-5, False, 7)
 
 
+@pytest.mark.long
 def test_two_of_three_servers_prove_that_a_feature_was_not_bought():
     with (
         FakeTriad(features={"Y": 1}, signed=True, in_process=True, heartbeat_s=STEADY_S) as triad,

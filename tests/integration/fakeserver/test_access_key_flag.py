@@ -11,6 +11,7 @@ KEY = "key-0123456789abcdef"
 
 
 @pytest.mark.parametrize("command", ["palclient triad", "fakeserver"])
+@pytest.mark.long
 def test_the_commands_of_the_fake_demand_a_key_and_print_it_as_ini(tmp_path, command):
     flags = "--feature=X=1", f"--heartbeat={STEADY_S}", f"--access-key={KEY}"
     with Child(*command.split(), *flags, module=True) as child:

@@ -251,6 +251,7 @@ def run_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
 
 
 @pytest.mark.parametrize("leaves", ["quit", "exit"])
+@pytest.mark.long
 def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str) -> None:
     """Use from other languages; API, command line."""
     with run_palclient_triad("--feature", "X=1", "--heartbeat", "1") as hand:
@@ -278,6 +279,7 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
 
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: a script of sh as BROWSER")
 @pytest.mark.parametrize("browser", [None, "missing", "browser"])
+@pytest.mark.long
 def test_palclient_triad_opens_its_page_where_there_is_a_browser(
     browser: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -300,6 +302,7 @@ def test_palclient_triad_opens_its_page_where_there_is_a_browser(
         assert opened.read_text("ascii") == f"{addresses['page']}\n"
 
 
+@pytest.mark.long
 def test_palclient_triad_prints_the_problems_of_its_options_file(tmp_path: Path) -> None:
     """G7: once at the start and once after ``reread``. The triad runs without the faulty line."""
     options = tmp_path / "options"
@@ -414,6 +417,7 @@ def test_an_invalid_value_is_a_usage_error(
     shutil.which("curl") is None or shutil.which("sh") is None,
     reason="POSIX only: sh, with curl",
 )
+@pytest.mark.long
 def test_the_documented_failover_with_curl_works(tmp_path: Path) -> None:
     """Run every command of docs/howto/failover-with-curl.md in order."""
     start, *steps = re.findall(

@@ -96,6 +96,7 @@ def test_a_frozen_program_can_run_its_nodes_in_process(monkeypatch: pytest.Monke
         assert triad.wait_for_master(timeout=10).is_master
 
 
+@pytest.mark.long
 def test_a_program_named_python_that_runs_itself_does_not_fork_endlessly(tmp_path: Path) -> None:
     """An environment variable marks child processes, and a marked process starts none."""
     executable, log = stub(tmp_path, "python3")

@@ -43,6 +43,7 @@ def triad() -> Iterator[FakeTriad]:
         yield triad
 
 
+@pytest.mark.long
 def test_a_client_that_knows_no_pages_gets_all_pools_and_the_first_holders(
     triad: FakeTriad,
 ) -> None:

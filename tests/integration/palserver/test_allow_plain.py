@@ -68,6 +68,7 @@ def test_tls_is_turned_on_step_by_step_and_no_program_loses_its_seat(server, tmp
         late.checkout("F", timeout=1)
 
 
+@pytest.mark.long
 def test_keys_and_passwords_are_not_taken_to_be_safe(server, tmp_path):
     flags, ca_file = write_certificate(tmp_path)
     (keys := tmp_path / "keys.txt").write_text("0123456789abcdef0123\n")

@@ -242,7 +242,7 @@ def test_a_service_with_a_settings_file_loses_nothing(server, command):
     assert (code, "Warning" in said) == (0, False)
     assert (
         f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state}\n"
-        in unit()
+        in without_etcd(unit())
     )
 
 
@@ -314,6 +314,11 @@ def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, syste
     code, said = command(*install, "--ttl", 50)
     assert (code, "is back, and runs" in said, unit()) == (1, True, before)
     assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
+
+
+def without_etcd(command):
+    """A service also names the etcd that the developer has on the PATH."""
+    return re.sub(r" --etcd-program \S+", "", command)
 
 
 def type_upkeep(words, server, **replaced):
@@ -391,5 +396,5 @@ def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monke
         windows_service.execute(palserver.cli._parse(["service", "--install", f"--config={ini}"]))
     assert "go: --ttl 50." in capsys.readouterr().err
     new, back = services.configure.call_args_list
-    assert new.args[1].endswith(f"--config {ini} --state-dir {server.state}")
+    assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state}")
     assert (new.kwargs["account"], back.args[1], back.kwargs["account"]) == (account, old, account)

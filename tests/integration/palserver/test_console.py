@@ -225,6 +225,7 @@ def test_holders_are_sorted_but_by_address_only_after_login(server, admin):
     assert order("address") == "312"
 
 
+@pytest.mark.long
 def test_of_thousands_of_features_the_fullest_come_first(server):
     server.write_license(**{f"F{number}": "permanent 2" for number in range(2_000)})
     server.start(is_quiet=True).take(feature="F7")

@@ -31,6 +31,7 @@ def test_a_job_that_asks_again_and_one_that_gives_up_count_once(server):
     assert ("Repeated" in first, "Repeated 39 times" in folded) == (False, True)
 
 
+@pytest.mark.long
 def test_the_repetitions_are_listed_when_their_window_ends(server):
     """In the log and in the events."""
     server.start(ahead_s=0).execute("palserver.history.denials.WINDOW_S = 5")

@@ -83,6 +83,7 @@ def test_a_client_that_wants_signatures_believes_the_refusal(server, tmp_path):
         wait_until(is_believed, "the refusal")
 
 
+@pytest.mark.long
 def test_a_loop_on_the_report_is_refused_while_checkouts_succeed(server):
     """With the real limits. The loop ignores ``Retry-After``."""
     server.write_license(X="permanent 600")

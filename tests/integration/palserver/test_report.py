@@ -133,6 +133,7 @@ def test_several_forms_at_once(server, tmp_path):
     assert "ann" in Page(page.read_text("utf-8")).texts
 
 
+@pytest.mark.long
 def test_the_use_by_department(server):
     """GROUP applies to the past too; hosts are recorded from the first HOST_GROUP on."""
 

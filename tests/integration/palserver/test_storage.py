@@ -38,6 +38,7 @@ def test_a_kill_keeps_held_borrowed_returned_and_queued(server):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kills", [2, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.long
 def test_kills_under_load(server, kills):
     """Clients compete for fewer seats than they want."""
     found = kill_under_load(server, kills)

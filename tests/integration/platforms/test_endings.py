@@ -69,6 +69,7 @@ def hold(triad, wait="locked.acquire()", before=""):
         "hashlib.pbkdf2_hmac('sha512', b'', b'', 1_500_000)",
     ],
 )
+@pytest.mark.long
 def test_ctrl_c_raises_in_a_wait_and_in_a_call_of_c(triad, wait):
     """The seat is held until the program has ended in its own way."""
     with hold(triad, wait, AS_MACOS) as child:
