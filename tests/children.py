@@ -73,6 +73,15 @@ def hold_until_lost(servername: str) -> None:
     lease.wait_lost(2 * LIMIT_S)
 
 
+def own_temporary_folder(folder: Path) -> str:
+    """Return the option that keeps the temporary files of a child's pytest in ``folder``.
+
+    Without it, the child ends by deleting what earlier runs of pytest have left on this machine.
+    After ``make test`` those are so many files that the child can exceed its time limit.
+    """
+    return f"--basetemp={folder / 'temporary'}"
+
+
 class Child:
     """A running Python program. The end of the ``with`` block kills it if it still runs.
 

@@ -27,7 +27,7 @@ import palclient
 from fakeserver import FakeTriad
 from fakeserver.pytest_plugin import STATE_VARIABLE
 from palclient import cli, events, models
-from tests.children import LIMIT_S, STEADY_S
+from tests.children import LIMIT_S, STEADY_S, own_temporary_folder
 from tests.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
@@ -122,8 +122,9 @@ def run_python(block: Block, triad: FakeTriad, parent: Path) -> None:
     # A trial that an example began in the developer's home would end, and fail it from then on.
     environment[STATE_VARIABLE] = str(folder / "state")
     plugins = [f"-p{plugin}" for module, plugin in PLUGINS.items() if module in block.text]
+    places = ["--rootdir", str(folder), own_temporary_folder(folder)]
     how = (
-        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, "--rootdir", str(folder)]
+        ["-m", "pytest", "-q", "-p", "no:cacheprovider", *plugins, *places]
         if is_test
         else ["-W", "error"]
     )

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad
-from tests.children import ROOT, Child, wait_until
+from tests.children import ROOT, Child, own_temporary_folder, wait_until
 from tests.loops import has_module
 from tests.screen import virtual_screen
 from tests.servers import PalServer
@@ -259,7 +259,8 @@ def test_the_test_on_the_page_passes(tmp_path: Path) -> None:
     for name in ("qt.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, tmp_path)
     where = OFFSCREEN | {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(ROOT)])}
-    with Child("pytest", "-q", str(tmp_path), module=True, environment=where) as child:
+    arguments = ["-q", own_temporary_folder(tmp_path), str(tmp_path)]
+    with Child("pytest", *arguments, module=True, environment=where) as child:
         assert child.end() == 0, child.said
         assert "1 passed" in child.said[-1]
 

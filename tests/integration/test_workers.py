@@ -13,7 +13,7 @@ from palclient import AsyncClient, Client, NoQuorum
 from palclient.transport import workers
 from tests import hostile
 from tests.canned import CannedMaster
-from tests.children import LIMIT_S, Child, wait_until
+from tests.children import LIMIT_S, Child, own_temporary_folder, wait_until
 from tests.integration.test_scarcity import no_threads
 from tests.systems import needs_posix
 
@@ -157,5 +157,6 @@ def test_an_application_may_mock_its_own_api_and_take_a_real_seat(tmp_path):
     path = tmp_path / "test_application.py"
     path.write_text(MOCKS)
     alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    with Child("pytest", "-p", "pytest_httpx", str(path), module=True, environment=alone) as child:
+    arguments = ["-p", "pytest_httpx", own_temporary_folder(tmp_path), str(path)]
+    with Child("pytest", *arguments, module=True, environment=alone) as child:
         assert child.end() == 0, child.said

@@ -22,6 +22,7 @@ import pytest
 from fakeserver import FakeTriad, pytest_plugin
 from fakeserver.pytest_plugin import CACHE_LIMIT, TriadCache, settings_of
 from palclient import Client
+from tests.children import own_temporary_folder
 from tests.compat.releases import home
 from tests.integration.fakeserver.test_triad import in_use, take_seat
 
@@ -77,6 +78,7 @@ def run_suite(
         "no:cacheprovider",
         "--rootdir",
         str(folder),
+        own_temporary_folder(folder),
         *options,
     ]
     environment = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "PATH": ""}
