@@ -25,6 +25,8 @@ def triad():
 def files(triad, tmp_path, monkeypatch):
     for module in (default_clients, shared_seat):
         monkeypatch.setattr(module, "MOST_KEPT", 4)
+    # Seats that earlier tests have left in use would count too.
+    monkeypatch.setattr(shared_seat, "_seats", {})
     paths = [tmp_path / f"job{number}.ini" for number in range(FILES)]
     for path in paths:
         path.write_text(f"[License]\nSERVERNAME={triad.servername}\n")

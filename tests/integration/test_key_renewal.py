@@ -505,6 +505,7 @@ def test_a_call_that_the_clock_has_put_into_the_future_does_not_count(world):
 
 def test_programs_that_start_together_make_one_call_and_all_follow(world, monkeypatch):
     world.activate()
+    [(_, first_end)] = world.lines()
     world.pass_days(1)
     together, check = threading.Barrier(3), keyring.Keyring.read_last_day
 
@@ -517,7 +518,7 @@ def test_programs_that_start_together_make_one_call_and_all_follow(world, monkey
     world.settle()
     world.pass_days(0.01)
     assert len(world.calls) == 1
-    assert {lease.license_expires for lease in leases} == {world.lines()[0][1]} != {day(29)}
+    assert {lease.license_expires for lease in leases} == {world.lines()[0][1]} != {first_end}
 
 
 def test_a_lease_keeps_the_seat_of_a_server(world, server, tmp_path):
@@ -618,6 +619,7 @@ def test_a_deactivation_removes_the_key_and_only_its_lines(world, key_files):
     world.answer = lambda: world.issue(expires=day(20))
     world.activate()
     work, lease = world.start()
+    world.settle()
     work.deactivate(lease)
     assert world.deactivations == [(KEY, computer_id())]
     assert (world.local.path.read_text(), key_files(), work.kept_key) == (before, [], None)
@@ -639,6 +641,7 @@ def test_a_deactivated_lease_goes_to_its_next_source(world, server, tmp_path, so
     world.answer = lambda: f"# Thank you.\n{world.issue(expires=day(30))}"
     world.activate()
     work, lease = world.start()
+    world.settle()
     work.deactivate(lease)
     found = "none" if not lease.valid else "trial" if lease.is_trial else "server"
     assert (found, lease.is_local) == (source.replace("link", "none"), source != "server")
@@ -690,14 +693,18 @@ def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
     work, lease = world.start()
     wait_until(lambda: world.calls, "the call")
 
-    def wait(has_ended, _limit_s):
+    def wait(has_ended, limit_s):
+        # The thread of the renewal may come to its own wait only now.
+        if threading.current_thread() is not own_thread:
+            return usual_wait(has_ended, limit_s)
         monkeypatch.setattr(keyring, "wait_until", usual_wait)
         assert not has_ended()
         world.settle()
         assert has_ended()
         world.local.move_clock(days=1)
+        return True
 
-    usual_wait = keyring.wait_until
+    usual_wait, own_thread = keyring.wait_until, threading.current_thread()
     monkeypatch.setattr(keyring, "wait_until", wait)
     world.on_deactivation = lambda: world.pass_days(0)
     work.deactivate(lease)

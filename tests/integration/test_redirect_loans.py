@@ -8,14 +8,14 @@ from fakeserver import FakeTriad
 from palclient import Client, cli
 from palclient.cli.redirect import loans
 from palclient.models import FeatureUsage, Holder, SeatHolder
-from tests.children import LIMIT_S
+from tests.children import LIMIT_S, STEADY_S
 from tests.integration.test_redirect_cli import closed_ports
 from tests.servers import PalServer
 
 
 @pytest.fixture(scope="module")
 def new():
-    with FakeTriad(in_process=True) as triad:
+    with FakeTriad(in_process=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         yield triad.servername
 
@@ -36,7 +36,7 @@ def notes(tmp_path, capsys):
 
 def test_only_the_old_servers_of_another_cluster_get_a_note(notes, new):
     assert notes(new, new.replace("127.0.0.1", "localhost"), "--verify", "--from", new) == []
-    with FakeTriad(in_process=True) as triad:
+    with FakeTriad(in_process=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         old = triad.servername
         alias = old.replace("127.0.0.1", "localhost")

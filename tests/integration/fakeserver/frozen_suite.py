@@ -19,7 +19,8 @@ FREEZERS = {
 freeze = FREEZERS[os.environ["FREEZER"]]
 YEAR = datetime.now(UTC).year
 PAST, FUTURE = "2001-02-03", f"{YEAR + 3}-02-03"
-SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3}
+# With the default ttl of 3 s, a busy machine could cost the seat that `fail_over` keeps.
+SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3, "ttl_s": 60}
 LIMIT_S = 20.0
 
 both_kinds = pytest.mark.parametrize("in_process", [True, False])

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
@@ -365,7 +366,8 @@ def test_the_backup_of_the_guide_has_the_seats(server):
         "the history and the events",
     )
     for path in (server.state, *server.state.iterdir()):
-        os.chown(path, NOBODY, -1)
+        with suppress(FileNotFoundError):  # the server was writing it, and has renamed it
+            os.chown(path, NOBODY, -1)
     type_upkeep("sqlite3", server)
     server.kill()
     for path in server.state.glob("seats.*"):
