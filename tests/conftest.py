@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -31,6 +32,7 @@ WINDOWS_FOLDERS = {"APPDATA": "AppData/Roaming", "LOCAL_APPDATA": "AppData/Local
 XDG_VARIABLES = ("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME")
 
 HAS_FAILED = pytest.StashKey[bool]()
+HOME = pytest.StashKey[Path]()
 
 
 @pytest.hookimpl(optionalhook=True)  # `make test-engines` has no xdist
@@ -57,6 +59,7 @@ def pytest_collection() -> Generator[None, object, object]:
 def _leave_home(config: pytest.Config) -> None:
     """Give this process and its children an empty home, in place of the developer's."""
     folder = tempfile.TemporaryDirectory(prefix="palclient-home-", ignore_cleanup_errors=True)
+    config.stash[HOME] = Path(folder.name)
     patch = pytest.MonkeyPatch()
     config.add_cleanup(folder.cleanup)
     config.add_cleanup(patch.undo)
@@ -145,6 +148,17 @@ def _collect_garbage() -> Iterator[None]:
     # What is left are imports and caches. With the syntax trees of one module's tests among them,
     # each later collection would take half a second.
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_files_of_earlier_modules(pytestconfig: pytest.Config) -> None:
+    """Delete palclient's folders in the home that the tests of one worker share.
+
+    Each checkout reads the loans there, and chance decides which modules a worker has run before.
+    """
+    home = pytestconfig.stash[HOME]
+    for folder in [*home.glob("*/palclient"), *home.glob("*/*/palclient")]:
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 @pytest.fixture(scope="module")

@@ -49,6 +49,15 @@ exec(WRITE)  # during the collection
 def test_a_child_writes():
     subprocess.run([sys.executable, "-c", WRITE], check=True)
 """
+LEAVING = """
+import platformdirs
+from palclient.folders import find_state_directory
+
+def test_finds_no_file_and_leaves_some():
+    for folder in find_state_directory("palclient"), platformdirs.user_config_path("palclient"):
+        folder.mkdir(parents=True)
+        (folder / "left").touch()
+"""
 
 
 def run_suite(folder, source, *through, **environment):
@@ -68,6 +77,12 @@ def run_suite(folder, source, *through, **environment):
 def test_shared_fixtures_are_new_after_a_failure(tmp_path):
     """One failure causes no other."""
     assert "1 failed, 2 passed" in run_suite(tmp_path, SHARING)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere the two folders are one")
+def test_a_module_finds_no_file_of_an_earlier_one(tmp_path):
+    (tmp_path / "test_earlier.py").write_text(LEAVING)
+    assert "2 passed" in run_suite(tmp_path, LEAVING)
 
 
 @pytest.mark.skipif(
