@@ -12,6 +12,7 @@ from palclient.cli import main as client_main
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import read_key
 from palserver import cli
+from tests.palserver.test_start_judgment import _nobody_answers  # noqa: F401 - a fixture
 from tests.palserver.virtual_site import Site
 
 OWN = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
@@ -97,6 +98,7 @@ def test_nor_is_a_license_for_another_key_or_host(site):
     ],
     ids=["three servers", "other port", "other key", "older license"],
 )
+@pytest.mark.usefixtures("_nobody_answers")
 def test_the_advice_names_all_old_files_and_the_step_that_works(site, new, terms, gone, step):
     write(site, "m.lic", OWN)
     write(site, "n.lic", OWN, "permanent 3")
