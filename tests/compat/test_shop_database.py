@@ -9,7 +9,9 @@ import pytest
 
 from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
+from tests.compat.insides import set_publishers_clock
 from tests.compat.releases import KEY_RELEASES, STORED, examples
+from tests.servers import DAY_S
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -70,7 +72,8 @@ def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeyp
     """``store_subscriber.py`` has left a row in each table. The release's shop then continues."""
     stored = STORED / commit / "subscriber"
     facts = json.loads((stored / "facts.json").read_text())
-    today = datetime.fromtimestamp(facts["wall_s"], UTC).date() + timedelta(1)
+    set_publishers_clock(monkeypatch, wall_s := facts["wall_s"] + DAY_S)
+    today = datetime.fromtimestamp(wall_s, UTC).date()
     monkeypatch.setattr(example, "_today", lambda: today)
     database = str(shutil.copy(stored / "shop.db", tmp_path))
     shop = example.Shop(database, local_license.key)

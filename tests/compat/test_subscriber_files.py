@@ -13,7 +13,7 @@ from palclient.dialog.states import Acquisition
 from palclient.issuing import Feature, PublisherKey, issue_license
 from palclient.licensefile import read_license_file
 from tests.children import wait_until
-from tests.compat.insides import set_clock
+from tests.compat.insides import set_clock, set_publishers_clock
 from tests.compat.releases import KEY_RELEASES, STORED, home, released
 from tests.compat.test_user_files import be_computer
 from tests.servers import DAY_S
@@ -37,8 +37,9 @@ class Subscriber:
         self.go_to(day=0)
 
     def go_to(self, day):
-        """Set the clock to some days after the files were stored."""
+        """Set the user's and the publisher's clock to some days after the files were stored."""
         set_clock(self._monkeypatch, wall_s := self.facts["wall_s"] + day * DAY_S)
+        set_publishers_clock(self._monkeypatch, wall_s)
         self.today = datetime.fromtimestamp(wall_s, UTC).date()
 
     def run_release(self, *deactivated):
