@@ -40,9 +40,10 @@ def _buy(user, world):
     user.sees("Trial of Sketch: 5 days left", "Buy...", "Continue")
     user.photographs("1-reminder")
     user.chooses("Buy...")
-    computer = user.child.wait_for("opened https://shop.example/buy?computer=")[-12:]
-    user.sees("Finish your purchase", "License key:", f"buy?computer={computer}")
+    user.sees("Finish your purchase", "License key:", "buy?computer=")
+    computer = "\n".join(user.shown["texts"]).partition("buy?computer=")[2][:12]
     user.photographs("1-purchase")
+    user.waits_for("opened", [f"https://shop.example/buy?computer={computer}"])
     user.presses("Escape")
     user.waits_for(
         "root.title()" if user.toolkit == "Tk" else "editor.lease and 'Sketch'", "Sketch"

@@ -158,10 +158,12 @@ PROGRAMS = {
 }
 
 # The examples, which must be on the path. Their arguments are ``shop`` and ``key``.
+# A link is opened on another thread. If it were printed, it could come before or after its page.
 _SHOP = """
 import activation, webbrowser
 activation.activate.__defaults__ = activation.deactivate.__defaults__ = (arguments["shop"],)
-webbrowser.open = lambda link: print("opened", link, flush=True) or True
+opened = []
+webbrowser.open = lambda link: opened.append(link) or True
 """
 EXAMPLES = {
     "Tk": f"""{TK_WATCHER}{_SHOP}

@@ -19,7 +19,8 @@ SHOP = """
 import palclient, pathlib, webbrowser
 from fakeserver.local_licenses import LocalLicenses
 move_clock, answer = LocalLicenses(pathlib.Path(), setattr).move_clock, arguments.pop("license")
-webbrowser.open = lambda link: print("opened", link, flush=True) or True
+opened = []
+webbrowser.open = lambda link: opened.append(link) or True
 is_open, paid = threading.Event(), answer
 is_open.set()
 unpaid = palclient.ActivationRefused("Your card was declined, so your subscription is not paid.")
@@ -43,7 +44,7 @@ from palclient.tk import show_license
 root.update()
 lease = acquire(root, feature, product=product, **arguments)
 editor.focus_force()
-typed = editor.get
+typed, has_keyboard = editor.get, lambda: root.focus_get() is editor
 show = lambda: root.after(0, lambda: show_license(root, lease, product=product))
 def idle():
     root.after(10, idle)
@@ -60,7 +61,7 @@ editor.show()
 lease = acquire(window, feature, product=product, **arguments)
 window.activateWindow()
 editor.setFocus()
-typed = editor.text
+typed, has_keyboard = editor.text, editor.hasFocus
 show = lambda: QtCore.QTimer.singleShot(0, lambda: show_license(window, lease, product=product))
 timer.timeout.connect(lambda: dialogs() or tell(texts=[]))
 timer.timeout.connect(lambda: reader.is_alive() or application.quit())
@@ -100,6 +101,7 @@ def end(user):
 def test_a_reminder_comes_later_and_leaves_the_keyboard_with_the_program(begin, home, is_late):
     user = begin(f"{ACTIVATED}answer = unpaid; is_open.clear(); move_clock(days={27 * is_late})")
     user.child.wait_for("started")
+    user.waits_for("has_keyboard()", "True")
     user.presses("a")
     user.waits_for("typed()", "a")
     user.child.send_line(f"move_clock(days={27 * (not is_late)}); is_open.set()")
@@ -115,9 +117,9 @@ def test_a_reminder_comes_later_and_leaves_the_keyboard_with_the_program(begin, 
         user.child.send_line("dialogs()[0].activateWindow()")
     user.sees("Renew...")
     user.presses("Return")
-    assert user.child.wait_for("opened") == "opened https://shop.example/card"
     user.sees("Finish your purchase")
     user.photographs("paying")
+    user.waits_for("opened", ["https://shop.example/card"])
     user.presses("Escape")
     user.waits_for("len(dialogs())", "0")
     end(user)
