@@ -37,6 +37,8 @@ def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
     master = triad.start()
     loan = triad.take(for_s=3600).body
     triad.nodes[2].kill()
+    # Its member may have led etcd. A reread without a quorum fails, so the election must be over.
+    wait_for_warning(master, "is down")
     triad.nodes[2] = new = triad.new_server(ROLES[2])
     triad.write_license()
     wait = 'while [ "$1" != --version -a ! -e go ]; do sleep 0.1; done'
