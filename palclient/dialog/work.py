@@ -434,7 +434,8 @@ class Work:
         try:
             self._keyring.deactivate()
         finally:
-            if lease is not None and len(self._keyring.keys) < len(before):
+            # Not ``Keyring.keys``, where the renewal thread may just have put an older read.
+            if lease is not None and len(self._keyring.read()) < len(before):
                 leave_removed_license(lease)
 
     def _open_keyring(self, product: Product | None, module: str = "") -> Keyring | None:

@@ -43,6 +43,8 @@ class Renewer:
         self._lease = weakref.ref(lease)
         self._may_revive = may_revive
         self._checked_at, self._ticked_at = wall_clock.read_clock(), monotonic()
+        # When the latest check that has ended began.
+        self._known_at = self._checked_at
         self._rests_until = 0.0
         self._held_since: float | None = None
         self._check = BackgroundCall(self._renew)
@@ -62,7 +64,7 @@ class Renewer:
         is_checked = wait_until(lambda: self._check.is_done, REMINDER_S)
         now = wall_clock.read_clock()
         # A computer that has just woken has not asked the shop yet.
-        is_overdue = abs(now - self._checked_at) > 2 * CHECK_S
+        is_overdue = abs(now - self._known_at) > 2 * CHECK_S
         if is_checked and not is_overdue and not self._keyring.is_call_under_way():
             self._held_since = None
             return False
@@ -89,6 +91,7 @@ class Renewer:
         return True
 
     def _renew(self) -> None:
+        began = wall_clock.read_clock()
         try:
             if (state := self._read_lease()) is not None:
                 self._keyring.renew_due(**state, limit_s=keyring.ATTEMPT_S)
@@ -100,6 +103,7 @@ class Renewer:
             logs.write("error", "the license is not renewed: %s", type(error).__name__)
             raise
         finally:
+            self._known_at = began
             self.checks += 1
 
     def _read_lease(self) -> dict[str, bool] | None:

@@ -26,8 +26,9 @@ from palclient.dialog import loop
 from palclient.dialog.local_terms import claim_reminder
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.dialog.work import Work
-from palclient.keys import functions
+from palclient.keys import functions, renewer
 from palclient.keys.kept_keys import read_keys
+from palclient.keys.keyring import Keyring
 from tests.dialogs import environ, set_site  # noqa: F401
 from tests.subscribers import DAY, HOUR, MINUTE, computer  # noqa: F401
 
@@ -310,6 +311,20 @@ def test_a_computer_that_wakes_asks_the_shop_before_it_reminds(user):
     user.run_checks()
     user.move_clock(27 * DAY)
     program.step()
+    user.settle()
+    assert (program.lease.license_expires, user.reminders) == (day(30), [])
+
+
+def test_it_does_not_remind_while_the_thread_of_that_call_starts(user, monkeypatch):
+    program, start_check = user.start(settles=False), renewer.BackgroundCall
+    user.run_checks()
+
+    def start_slowly(call):
+        program.step()
+        return start_check(call)
+
+    monkeypatch.setattr(renewer, "BackgroundCall", start_slowly)
+    user.move_clock(27 * DAY)
     user.settle()
     assert (program.lease.license_expires, user.reminders) == (day(30), [])
 
@@ -635,3 +650,18 @@ def test_a_license_that_an_older_program_has_fetched_outdates_the_notes(user, tm
     user.move_clock(MINUTE)
     user.renew()
     assert (list_pauses(user)[-1], list_keys(user)) == (MINUTE, ["KEY-12345"])
+
+
+def test_a_deactivation_ends_the_lease_although_the_renewal_thread_reads_the_keys(
+    user, monkeypatch
+):
+    remove_keys = Keyring.deactivate
+
+    def overtake_a_read(keyring):
+        read_before = keyring.keys
+        remove_keys(keyring)
+        keyring.keys = read_before
+
+    monkeypatch.setattr(Keyring, "deactivate", overtake_a_read)
+    deactivate(user, program := user.start())
+    assert not program.is_licensed
