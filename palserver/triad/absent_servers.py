@@ -43,6 +43,8 @@ class AbsentServers:
         has_tls: Whether HTTPS is tried before HTTP.
         singles: The servers that served the triad's features as single servers when they were last
             asked.
+        holding_back: The servers that ran with a license for one server when they were last asked,
+            but granted nothing, because they held back for their former servers.
         lone: The servers for which the triad elects no master. They are the servers in ``singles``,
             and any that has left ``singles`` in the last 10 s and may only be restarting.
         lone_term: The highest term that a server in ``singles`` has ever reported.
@@ -59,6 +61,7 @@ class AbsentServers:
         self.features: Collection[str] = ()
         self.has_tls = False
         self.singles: set[str] = set()
+        self.holding_back: set[str] = set()
         self.lone = LoneServers()
         self.lone_term = 0
         self.lone_table = "", 0
@@ -69,6 +72,7 @@ class AbsentServers:
     async def ask(self, servers: Sequence[str]) -> None:
         """Ask the servers with these ids for their status over HTTP, and note what they answer."""
         singles: dict[str, str] = {}
+        holding_back: set[str] = set()
 
         async def ask_one(server: str, line: ServerLine, port: int) -> None:
             with suppress(*NO_ANSWER):
@@ -79,8 +83,9 @@ class AbsentServers:
                         self.answers[server] = _describe(url, status)
                     if len(status["triad"]) > 1:
                         self.lone.forget(server)
-                    # A single server that holds back for this triad has no quorum.
-                    elif status["quorum"] and await self._has_same_features(url):
+                    elif _holds_back(status):
+                        holding_back.add(server)
+                    elif await self._has_same_features(url):
                         singles[server] = printable(status["node"], limit=300)
                         self.lone_table = printable(status["cluster"], limit=300), term
                         if self.lone_term < term <= 2 * CLOCK_TERMS_LIMIT:
@@ -92,6 +97,7 @@ class AbsentServers:
                 for port in ports if server in servers else ():
                     group.create_task(ask_one(server, line, port))
         self.singles = {*singles}
+        self.holding_back = holding_back
         self.lone.update(singles, clock.elapsed_s())
         self.has_asked = True
 
@@ -102,7 +108,7 @@ class AbsentServers:
         """
         url, status = await get_status(host_of(line), port, has_tls=self.has_tls)
         # The default ports are shared with the servers of other vendors.
-        if not line.port and (await self._list_features(url)).isdisjoint(self.features):
+        if not line.port and (await self._list_features(url, status)).isdisjoint(self.features):
             raise LookupError("it serves other features")
         return url, status
 
@@ -116,15 +122,21 @@ class AbsentServers:
         valid = read_valid_features((await get(url, "/metrics")).decode(), clock.wall_s())
         return valid is None or not valid.isdisjoint(self.features)
 
-    async def _list_features(self, url: httpx.URL) -> set[str]:
+    async def _list_features(self, url: httpx.URL, status: Any) -> set[str]:
         try:
             return {pool["feature"] for pool in json.loads(await get(url, "/v1/usage"))["features"]}
         except httpx.HTTPStatusError as error:
-            if error.response.status_code != httpx.codes.UNAUTHORIZED:
+            # A server that holds back refuses to tell its usage, and would be taken for down.
+            if error.response.status_code != httpx.codes.UNAUTHORIZED and not _holds_back(status):
                 raise
         # No access key goes to a server that may be a stranger's. Its metrics need none.
         families = text_string_to_metric_families((await get(url, "/metrics")).decode())
         return {each.labels.get("feature", "") for family in families for each in family.samples}
+
+
+def _holds_back(status: Any) -> bool:
+    """Whether this is the status of a single server that holds back. Only then has it no quorum."""
+    return len(status["triad"]) == 1 and not status["quorum"]
 
 
 def _describe(url: httpx.URL, status: Any) -> str:

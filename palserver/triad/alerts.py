@@ -18,6 +18,12 @@ SHOWN_S = 24 * HOUR_S
 """How long the status keeps warning of a past incident, such as a loss of data in etcd."""
 
 _JOIN = "Start it with the license for three and its old state folder."
+_START = "Start it: two servers must run."
+_REJOIN = (
+    "It grants no seat while this triad serves. Put the license for three back there, and restart"
+    " it. If that server is to serve alone, run `palserver service --uninstall` on the other"
+    " machines."
+)
 
 
 def repair_alerts(roster: Roster, meta: TableMeta, wall_s: float) -> Iterator[str]:
@@ -69,6 +75,13 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: Abse
     )
 
 
+def describe_absence(server: str, absent_servers: AbsentServers) -> str:
+    """Say why the server with this id is missing from etcd, in words that follow its name."""
+    if server in absent_servers.holding_back:
+        return "runs with another license, and holds back."
+    return "is down, or cut off from etcd."
+
+
 def growth_alerts(
     roster: Roster, names: Mapping[str, str], absent_servers: AbsentServers, wall_s: float
 ) -> Iterator[str]:
@@ -89,8 +102,10 @@ def growth_alerts(
                 f"{names[server]} has never joined this triad. If it was a single server before,"
                 " its held and borrowed seats are not counted until it joins with its state folder."
             )
-        else:
-            yield f"{names[server]} is down, or cut off from etcd. Start it: two servers must run."
+        # Until it has been asked, a server that runs with another license would be called down.
+        elif absent_servers.has_asked:
+            advice = _REJOIN if server in absent_servers.holding_back else _START
+            yield f"{names[server]} {describe_absence(server, absent_servers)} {advice}"
     if wall_s < (merged_s := roster.lineage.meta.merged_s) + SHOWN_S:
         yield (
             "This triad and an earlier server have granted seats without knowing of each other."

@@ -27,6 +27,7 @@ from palserver.site.wording import name_keys
 from palserver.state.debug_log import DebugLog
 from palserver.store.base import Term
 from palserver.triad import configuration
+from palserver.triad.alerts import describe_absence
 from palserver.triad.conditions import heard_conditions, tell_condition
 from palserver.triad.gateway import end_task
 from palserver.triad.growth import grow, open_copy
@@ -213,8 +214,9 @@ class TriadNode(Node):
         elif self._last_master:
             detail += f" in place of {self._last_master}"
         detail += f" (term {term.number})."
-        absent = [self.names.get(each, each) for each in self.store.roster.absent]
-        detail += "".join(f" {name} is down, or cut off from etcd." for name in absent)
+        for server in self.store.roster.absent:
+            absence = describe_absence(server, self.store.absent_servers)
+            detail += f" {self.names.get(server, server)} {absence}"
         self.events.note([Event(0, "master", detail=detail)])
         self._last_master = self.name
 

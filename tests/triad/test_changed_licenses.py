@@ -108,6 +108,7 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     assert_holds_back(first)
     wait_until_master(second)
     assert check(first)[0] == 2
+    wait_for_warning(second, f"{first.port}@{first.host} runs with another license")
     term = second.status()["term"]
     third.stop()
     wait_until_master(first)

@@ -7,10 +7,11 @@ import trustme
 
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.site import status_request
+from palserver.site.server_memory import Line, ServerMemory, write_memory
 from palserver.triad import absent_servers
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster
-from tests.servers import HOST
+from tests.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):
@@ -67,3 +68,19 @@ def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
     found = asked(server.port)
     assert (found.lone.names, found.lone_term) == ({"old": server.status()["node"]}, 1)
     assert asked(server.port, features=["G"]).lone.names == {}
+
+
+def test_a_server_that_holds_back_is_found_also_on_a_default_port(server, tmp_path, monkeypatch):
+    """It answers no question about its usage."""
+    server.start()
+    with PalServer(tmp_path / "held") as held:
+        held.state.mkdir()
+        memory = ServerMemory(
+            lines=[Line(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
+        )
+        write_memory(held.state, memory)
+        held.start().wait_for_log("still serves")
+        monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [held.port])
+        for found in asked(held.port), asked(None):
+            assert (found.holding_back, found.singles) == ({"old"}, set())
+        assert asked(None, features=["G"]).holding_back == set()

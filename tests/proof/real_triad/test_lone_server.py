@@ -14,13 +14,18 @@ from tests.proof.simulation.history import FEATURE
 WAITS = "The triad grants none meanwhile"
 
 
-def run_alone(history, server):
-    """Start it with a license for one. It asks no former servers, as with an empty state folder."""
+def start_with_license_for_one(history, server):
+    """With the state folder of a triad, it then holds back."""
     if server.node:
         server.crash()
     own = history.license().splitlines(keepends=True)[history.nodes.index(server)]
     server.install(own + history.license(servers=0))
     server.start()
+
+
+def run_alone(history, server):
+    """Start it with a license for one. It asks no former servers, as with an empty state folder."""
+    start_with_license_for_one(history, server)
     server.loop.enter(lambda: server.node.hold_back(""))
     run_until(history.world, server.node.has_served.is_set)
 
@@ -149,3 +154,38 @@ def test_a_failover_does_not_wait_for_the_answer_of_the_lost_master():
         primary.stop()
         wait(history, 1)
         assert secondary.may_serve
+
+
+def test_a_server_that_holds_back_is_not_called_down():
+    with serving() as history:
+        primary, secondary, held = history.nodes
+        start_with_license_for_one(history, held)
+        wait(history, 15)
+        for server in primary, secondary:
+            [warning] = warnings(server)
+            assert warning.startswith(f"{held.node.name} runs with another license, and holds back")
+        primary.stop()
+        wait(history, 1)
+        noted = []
+        primary.start()
+        for server in primary, secondary:
+            server.node.events.note = noted.extend
+        wait(history, 15)
+        [detail] = [each.detail for each in noted]
+        assert detail.endswith(f"{held.node.name} runs with another license, and holds back.")
+        held.crash()
+        wait(history, 5)
+        assert ["is down" in each for each in warnings(primary)] == [True]
+
+
+def test_partners_that_come_back_never_call_the_lone_server_down():
+    with serving() as history:
+        lone, partners = split(history, 1)
+        wait(history, 15)
+        said = set()
+        for server in partners:
+            server.start()
+            store = server.node.store
+            store.on_read = lambda store=store: said.update(e.text for e in store.view().alerts)
+        wait(history, 5)
+        assert [WAITS in each for each in said if each.startswith(lone.node.name)] == [True]
