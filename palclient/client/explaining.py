@@ -54,8 +54,15 @@ def describe_redirect(former: Route, settings: Settings, why: PalError | str | N
     """
     route = settings.route
     kept = f"The former settings stay in force: {settings.error}\n" if settings.error else ""
-    if route is None or route.address == former.address:
+    if route is None:
         return kept
+    if route.address == former.address:
+        # No file has changed if a single server has replaced a triad under one of its names.
+        why = why or (route.answer and route.answer.error)
+        if route is former or not (why and former.knowledge.is_superseded):
+            return kept
+        name = route.config.servername
+        return f"{kept}Another server now answers under a name of {name}, which failed: {why}\n"
     if not former.may_lead_to(route):
         why = "without TLS, which a running program follows only by refresh() or a restart"
     elif why is None and route.answer is not None:

@@ -1142,3 +1142,32 @@ def test_a_lost_lease_tells_why_its_own_servers_do_not_serve(day):
     day.office.wait(2 * TTL_S)
     with pytest.raises(LeaseLost, match=f"(?s)held: no master answered.*{SERVERNAME}: no TLS"):
         lease.ensure_held()
+
+
+def test_the_time_for_a_slow_file_counts_towards_the_timeout(day, monkeypatch):
+    day.checkout().checkin()
+    day.old.take("theirs", for_s=3600)
+    day.checkout()
+    day.admin.move(ONE).is_off = True
+    monkeypatch.setattr(settings, "start_thread", lambda read, _: day.later(3, read))
+    began = day.office.now
+    with pytest.raises(PalError):
+        day.checkout(timeout=4)
+    assert day.office.now - began == pytest.approx(4, abs=0.1)
+
+
+def test_a_lost_lease_waits_for_a_seat_of_the_server_that_has_replaced_its_triad(day, caplog):
+    day.admin.rename()
+    names, text, lease = day.admin.names, day.admin.ini.read_text(), day.checkout()
+    new, day.old.is_off = day.admin.move(ONE), True
+    theirs = day.checkout(Client(**day.admin.arguments))
+    day.office.hosts[names[1]] = new
+    day.admin.write(text)
+    day.office.wait(2 * TTL_S)
+    cause = f"Another server now answers under a name of .*{names[1]}.*, which failed: .*seat"
+    with pytest.raises(LeaseLost, match=cause):
+        lease.ensure_held()
+    assert sum(bool(re.match(cause, each)) for each in caplog.messages) == 1
+    theirs.checkin()
+    day.office.wait(30)
+    assert (lease.valid, new.in_use()) == (True, 1)
