@@ -152,5 +152,23 @@ def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert
     others = ask_before_start(settings.state_dir, files, is_running=False)
     use = Use(recent_triad=memory.recent_triad(wall_s))
     judged = judge_change(last and last.served, served, use, others, wall_s)
+    # A machine that has not served in a triad yet is checked while the old single server still
+    # runs, and must not fail the check for that.
+    if files.license.is_triad and use.recent_triad and not judged.hold:
+        judged = judged._replace(hold=_ask_partners(files))
     # A start does not refuse harmful files. It warns of them.
     return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)
+
+
+def _ask_partners(files: Files) -> str:
+    """Return why the triad of this license would elect no master; empty if it would elect one."""
+    import asyncio
+
+    from palserver.site.server_memory import list_lines
+    from palserver.site.status_request import ask_servers
+    from palserver.triad.alerts import explain_lone
+    from palserver.triad.lone_servers import find_awaited
+
+    _, *partners = (each.address for each in list_lines(files.license.servers, files.server))
+    answers = asyncio.run(ask_servers(partners, has_tls=files.tls is not None))
+    return explain_lone(find_awaited(answers, files.features))

@@ -92,6 +92,10 @@ class Administration:
         """Say what the server keys of new files change for etcd. A single server has no etcd."""
         return Comparison([], [])
 
+    def _add_wait(self, judged: Judgment, files: Files) -> Judgment:  # noqa: ARG002
+        """Add to a judgment of new files why no master would be elected. Only in a triad."""
+        return judged
+
     async def _judge(self, plan: Plan, found: Served, *, asks_again: bool = False) -> Judgment:
         """Say what a reread by this plan, which has ``found`` these files, would do."""
         keys, others = await asyncio.gather(
@@ -100,6 +104,7 @@ class Administration:
         )
         use = Use(count_held(self._node.held()), recent_triad=self.change_warnings.recent_triad())
         judged = judge_change(self.disk.served, found, use, others, self._node.agreed_s())
+        judged = self._add_wait(judged, plan.reread)
         changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
         return judged._replace(changes=changes, problems=[*judged.problems, *keys.problems])
 

@@ -43,8 +43,8 @@ class Judgment(NamedTuple):
         changes: How the new files differ from the files that were served before.
         problems: How the new files take seats from running programs, or lock all clients out.
         warnings: What else the administrator must do, such as redirect the clients.
-        hold: Why the server would hold back with the new files, because a former server still
-            grants the same seats; empty if it would not.
+        hold: Why the server would hold back with the new files, because another server grants
+            the same seats; empty if it would not.
     """
 
     changes: list[str]

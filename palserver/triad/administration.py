@@ -16,11 +16,13 @@ from palserver.history.file import RETENTION
 from palserver.history.tally import local_day
 from palserver.serving.administration import Administration
 from palserver.site.changes import Comparison
+from palserver.site.judgment import Judgment
 from palserver.site.license_lock import LicenseLock
 from palserver.site.loaded_files import Files
 from palserver.site.server_memory import ServerMemory
 from palserver.state.admin_channel import result_of
-from palserver.triad.configuration import read_triad_files
+from palserver.triad.alerts import waiting_cause
+from palserver.triad.configuration import presence_of, read_triad_files
 from palserver.triad.key_changes import compare_keys, follow_keys, wait_for_restart
 from palserver.triad.node import TriadNode
 from palserver.triad.own_member import OwnMember
@@ -90,6 +92,19 @@ class TriadAdministration(Administration):
 
     async def _compare_keys(self, files: Files) -> Comparison:
         return await compare_keys(self._node, files)
+
+    def _add_wait(self, judged: Judgment, files: Files) -> Judgment:
+        store = self._node.store
+        cause = waiting_cause(store.roster, store.names, store.absent_servers)
+        awaited = {*(store.roster.awaited or store.absent_servers.lone.names)}
+        # A license that no longer names the awaited server ends the wait.
+        if not (cause and files.license.is_triad and awaited & {*presence_of(files).servers}):
+            return judged
+        # A new triad waits for the old single server in the usual course of growing, so the files
+        # must not fail the check for that.
+        if store.roster.awaited:
+            return judged._replace(warnings=[*judged.warnings, cause])
+        return judged._replace(hold=judged.hold or cause)
 
     async def _add_events(
         self, own: dict[str, Any], arguments: Mapping[str, Any]

@@ -6,7 +6,7 @@ the same seats as the triad. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from palserver.model.problems import utc_text
 from palserver.model.timing import HOUR_S
@@ -55,14 +55,7 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: Abse
     """
     if not roster.awaited:
         lone = [names[each] for each in absent_servers.lone.names]
-        if roster.master or not lone:
-            return ""
-        return (
-            f"{' and '.join(lone)} runs as a single server, and serves the seats of this triad. The"
-            f" triad grants none meanwhile, since each would be granted twice. {_JOIN} The triad"
-            " then goes on with its held and borrowed seats. If that server is to stay alone, run"
-            " `palserver service --uninstall` on the other machines."
-        )
+        return "" if roster.master else explain_lone(lone)
     answers = [
         absent_servers.answers[each] for each in roster.awaited if each in absent_servers.answers
     ]
@@ -72,6 +65,18 @@ def waiting_cause(roster: Roster, names: Mapping[str, str], absent_servers: Abse
         f" has granted seats before. {_JOIN} To give those seats up instead, stop it, and restart"
         f" the other servers. {source}, and no certificate was checked. If that is not your server,"
         " correct the host on its SERVER line or in DNS, and restart the other servers."
+    )
+
+
+def explain_lone(names: Sequence[str]) -> str:
+    """Say why a triad grants no seat while these machines serve alone; empty if there are none."""
+    if not names:
+        return ""
+    return (
+        f"{' and '.join(names)} runs as a single server, and serves the seats of this triad. The"
+        f" triad grants none meanwhile, since each would be granted twice. {_JOIN} The triad"
+        " then goes on with its held and borrowed seats. If that server is to stay alone, run"
+        " `palserver service --uninstall` on the other machines."
     )
 
 

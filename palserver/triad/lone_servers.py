@@ -15,10 +15,23 @@ server.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from palserver.model.timing import NEVER
-from palserver.site.former_servers import LINGER_S
+from palserver.site.former_servers import LINGER_S, Status
+
+
+def find_awaited(partners: Sequence[Status], features: Collection[str]) -> list[str]:
+    """Return the names of the lone servers for which a stopped server would wait after its start.
+
+    ``partners`` has the status replies of the other two machines, and ``features`` are the features
+    of the triad's license.
+    """
+    # A triad that already has a master goes on serving.
+    if any(len(each.triad) > 1 and each.master for each in partners):
+        return []
+    singles = [each for each in partners if len(each.triad) == 1 and each.quorum]
+    return [e.node for e in singles if e.features is None or not {*features}.isdisjoint(e.features)]
 
 
 class LoneServers:

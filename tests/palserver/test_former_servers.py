@@ -17,7 +17,9 @@ from palserver.serving.former_watch import FORCE_IGNORED
 from palserver.site import status_request
 from palserver.site.changes import Served
 from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
+from palserver.site.judgment import Use
 from palserver.site.loaded_files import read_files
+from palserver.site.served_memory import ServedMemory
 from palserver.site.server_memory import FORGET_S, Line, ServerMemory, read_memory, write_memory
 from palserver.store.seat_file import SeatFile
 from palserver.triad.absent_servers import AbsentServers
@@ -274,6 +276,32 @@ def test_check_exits_with_2_while_they_serve(site, partners, capsys):
     site.stop()
     partners.answers = []
     assert cli.main(check) == 0
+
+
+@pytest.mark.parametrize(
+    "answers, has_served, waits",
+    [
+        ([status(B, [B], master=B)], True, True),
+        ([status(B, [B], master=B, features=None), status(C)], True, True),
+        ([status(B, [B], master=B)], False, False),
+        ([status(B, [B], master=B), status(C, master=C)], True, False),
+        ([status(B, [B], master=B, features={"G"})], True, False),
+        ([status(B, [B])], True, False),
+        ([status(B, quorum=True)], True, False),
+    ],
+)
+def test_a_stopped_member_of_a_triad_would_wait_for_a_lone_server(
+    site, partners, answers, has_served, waits
+):
+    """A new machine is not held: it is checked while the old single server still runs."""
+    others = "SERVER b 0200DEADBEE2 27000\nSERVER c 0200DEADBEE3 27000\nVENDOR"
+    site.license.write_text(site.license.read_text().replace("VENDOR", others))
+    files = read_files(replace(site.settings, etcd="http://127.0.0.1:2379", node="primary"))
+    if has_served:
+        ServedMemory(site.settings.state_dir).note(None, Served.of(files), Use(), site.wall_s())
+    partners.answers = answers
+    judged, _ = cli.check._judge_start(files, site.settings)
+    assert judged.hold.startswith(f"{B} runs as a single server") is waits
 
 
 @pytest.mark.parametrize("triad, code", [(TRIAD, 2), ([B], 0)])

@@ -117,6 +117,8 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
 
     third.restart()
     wait_for_warning(second, WAITS)
+    code, said = check(second)
+    assert (code, WAITS in said) == (2, True)
     for node in second, third:
         node.pause()
     first.restart()

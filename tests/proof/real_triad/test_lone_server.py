@@ -1,11 +1,17 @@
 """A triad elects no master while one of its machines serves the same seats as a single server."""
 
 import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from palserver.model.requests import Checkout, ClientCall
+from palserver.process import read_site
+from palserver.site.changes import Served
 from palserver.site.former_servers import LINGER_S
+from tests.proof.real_triad.history import prepared
+from tests.proof.real_triad.profiles import PROFILES
 from tests.proof.real_triad.servers import VirtualServer
 from tests.proof.real_triad.test_status import serving, states, status, wait, warnings
 from tests.proof.real_triad.test_takeover import run_until
@@ -37,6 +43,15 @@ def split(history, number):
         server.crash()
     run_alone(history, lone)
     return lone, [each for each in history.nodes if each is not lone]
+
+
+def judge(history, server):
+    """Return what ``check`` and ``reread`` find for the license on the disk of a running server."""
+    files = read_site(server.node.files.settings)
+    plan = SimpleNamespace(reread=files, changes={})
+    judging = server.loop.start(server.admin._judge(plan, Served.of(files)))
+    run_until(history.world, judging.done)
+    return judging.result()
 
 
 def has_served(servers):
@@ -140,6 +155,7 @@ def test_a_master_that_serves_goes_on_and_warns():
         assert count_clusters() == 2
         assert states(history) == ["master", "master", "standby"]
         assert ["so seats are granted twice" in each for each in warnings(master)] == [True]
+        assert judge(history, third).hold == ""
         third.stop()
         wait(history, 1)
         third.start()
@@ -189,3 +205,29 @@ def test_partners_that_come_back_never_call_the_lone_server_down():
             store.on_read = lambda store=store: said.update(e.text for e in store.view().alerts)
         wait(history, 5)
         assert [WAITS in each for each in said if each.startswith(lone.node.name)] == [True]
+
+
+def test_check_says_why_a_waiting_partner_would_not_serve(monkeypatch):
+    """Unless its new license replaces the lone server, which is then asked as a former server."""
+    monkeypatch.setattr("palserver.site.status_request.ask_servers", AsyncMock(return_value=[]))
+    with serving() as history:
+        lone, partners = split(history, 1)
+        for server in partners:
+            server.start()
+        wait(history, 5)
+        assert [WAITS in judge(history, each).hold for each in partners] == [True, True]
+        partners[0].install(partners[0].license.replace(str(lone.port), "27009"))
+        assert judge(history, partners[0]).hold == ""
+
+
+def test_check_only_warns_while_a_new_triad_waits_for_the_old_server():
+    """That is a usual step of growing from one server to three."""
+    with prepared(1, PROFILES["one fault"]) as history:
+        _, partners = split(history, 0)
+        for server in partners:
+            server.install(history.license())
+            server.start()
+        wait(history, 8)
+        judged = judge(history, partners[0])
+        assert judged.hold == ""
+        assert ["The new triad waits" in each for each in judged.warnings] == [True]
