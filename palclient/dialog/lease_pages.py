@@ -30,11 +30,11 @@ def compose_lease(now: Situation) -> Page:
     assert now.standing is not None
     match now.standing.kind:
         case Kind.TRIAL:
-            page = _compose_trial(now, now.standing)
+            page = _add_modules(_compose_trial(now, now.standing), now)
         case Kind.LOCAL:
             page = _add_modules(_compose_local(now, now.standing), now)
         case Kind.SEAT | Kind.LOAN:
-            page = _compose_seat(now, now.standing)
+            page = _add_modules(_compose_seat(now, now.standing), now)
         case Kind.LOST:
             page = _compose_lost(now, now.standing)
         case _:
@@ -253,22 +253,26 @@ def _list_modules(now: Situation) -> tuple[Row, ...]:
 
 
 def _add_modules(page: Page, now: Situation) -> Page:
-    """Add warnings about the user's modules to the page about the program's local license.
+    """Add warnings about the user's modules to the page about the program's own license.
 
     A module is a further feature that the user has activated with a license key. The warnings are
     about modules whose license ends soon, has ended, or failed to renew.
 
-    If the program's own license is permanent, or the window has opened only to remind of a module,
-    the page is replaced by a page about the module that ends next.
+    If the program has a permanent local license, or the window has opened only to remind of a
+    module, the page is replaced by a page about the module that ends next.
     """
     assert now.standing is not None
     if not now.seen.modules:
         return page
     first = next((each for each in now.seen.modules if each.days_left), None)
-    has_come_for_module = now.is_reminder and page.icon != "warning"
-    if first is None or not (now.standing.last_day is None or has_come_for_module):
+    is_bought = now.standing.kind is Kind.LOCAL
+    is_permanent = is_bought and now.standing.last_day is None
+    # The page about a seat or a trial also warns of a silent server, which opens no reminder.
+    has_own_warning = page.icon == "warning" if is_bought else _is_ending(now, now.standing)
+    has_come_for_module = now.is_reminder and not has_own_warning
+    if first is None or not (is_permanent or (has_come_for_module and first.is_ending)):
         ended = (each.feature for each in now.seen.modules if not each.days_left)
-        note = join(*(translate(WITHOUT_SALE["ended"], feature=name) for name in ended))
+        note = join(page.note, *(translate(WITHOUT_SALE["ended"], feature=name) for name in ended))
         page = replace(page, note=note, facts=(*page.facts, *_list_modules(now)))
         if page.icon == "warning":
             return page

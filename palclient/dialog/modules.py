@@ -55,9 +55,9 @@ def find_modules(
     licensed. ``keys`` maps each stored license key to its lines in the license file ``path``.
 
     ``last_day`` is the last day of the program's own license. A module is listed if it ends before
-    that day, and within ``remind_days`` from now. If ``last_day`` is None, the program's license is
-    permanent. A module is then also listed if it has ended lately, or if the shop has refused to
-    renew its license key.
+    that day, and within ``remind_days`` from now. If ``last_day`` is None, the program has a
+    permanent license, a seat or a trial. A module is then also listed if it has ended lately, or if
+    the shop has refused to renew its license key.
     """
     now = wall_clock.read_clock()
     found: dict[str, Module] = {}

@@ -69,7 +69,7 @@ class Reminder:
     def _ask_if_due(self, lease: Lease) -> None:
         since = self._quiet_since
         is_quiet = since is not None and abs(wall_clock.read_clock() - since) < DAY_S
-        if lease.is_local and lease.valid and not is_quiet:
+        if lease.valid and not is_quiet:
             with suppress(RuntimeError):  # no thread is left, or the program is exiting
                 self._is_due = BackgroundCall(partial(self._claim, lease))
 
@@ -79,7 +79,8 @@ class Reminder:
         That may be the license of ``lease``, or of another feature that a license key has
         activated. If the result is True, the time of the reminder is stored on disk.
         """
-        if self._work.is_reminder_due(lease, self._product):
+        # The end of a server's license is for its administrator to deal with.
+        if lease.is_local and self._work.is_reminder_due(lease, self._product):
             return True
         return self._work.is_module_reminder_due(lease, self._product)
 

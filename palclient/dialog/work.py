@@ -194,10 +194,10 @@ class Work:
         attempt = partial(running.refresh, lease, typed, wait_s, self.places.append)
         tries_key, self._is_repeated = self._is_repeated, False
         try:
-            if tries_key and not lease.is_local:
+            if tries_key and not (lease.is_local or (lease.valid and self.find_modules(lease))):
                 self._try_with_key(attempt)
             else:
-                # A license in its last days needs the shop, although the attempt will succeed.
+                # A license or module in its last days needs the shop, although the attempt works.
                 if tries_key:
                     self._ask_shop(lease)
                 attempt()
@@ -371,20 +371,22 @@ class Work:
 
         A module is a further feature that the user has activated with a license key. It needs a
         warning if its license ends soon, has ended or failed to renew. The result is empty unless
-        the product has ``renews=True`` and ``lease`` uses a bought local license.
+        the product has ``renews=True`` and there is a ``lease``.
         """
         keyring = self._keyring
         if keyring is None or not (keys := keyring.read()) or not keyring.product.renews:
             return ()
-        if lease is None or lease.is_trial or (terms := self._read_terms(lease)) is None:
+        if lease is None:
             return ()
+        # The pages about a seat or a trial say nothing of a subscription, so no end hides a module.
+        terms = None if lease.is_trial else self._read_terms(lease)
         assert self.license_file is not None
         return find_modules(
             keys,
             self.license_file,
             self._keys,
             feature=self.feature,
-            last_day=terms.last_day,
+            last_day=None if terms is None else terms.last_day,
             remind_days=keyring.product.remind_days,
         )
 

@@ -153,15 +153,27 @@ def test_the_thanks_name_a_module_that_ends_soon(computer, days, rows):
     assert len(program.page.facts) == rows
 
 
-@pytest.mark.parametrize("case", ["trial", "no renewal"])
-def test_no_module_is_told_of_on_a_trial_or_without_renewal(computer, case):
-    if case == "trial":
-        computer.local.write_trial("F", days=30, shipped=True)
-        sell(computer, G=3)
-    else:
-        computer.product = computer.make_product(renews=False)
-        sell(computer, F=None, G=3)
+def test_no_module_is_told_of_without_renewal(computer):
+    computer.product = computer.make_product(renews=False)
+    sell(computer, F=None, G=3)
     assert ("G" in read_window(computer).heading, computer.reminders) == (False, [])
+
+
+def test_a_user_on_a_trial_is_warned_of_a_module(computer):
+    computer.local.write_trial("F", days=30, shipped=True)
+    sell(computer, G=3)
+    program = computer.start()
+    assert len(computer.reminders) == 1
+    page = program.window.page
+    assert (page.heading, page.default) == ("Your license for G ends in 4 days", Action.RENEW)
+
+
+def test_the_end_of_a_trial_comes_first_and_names_the_module(computer):
+    computer.local.write_trial("F", days=2, shipped=True)
+    sell(computer, G=3)
+    page = computer.start().page
+    assert page.heading == "Trial of Sketch: 2 days left"
+    assert facts(page).get("G works until:") == str(day(3))
 
 
 @pytest.mark.parametrize("case", ["higher version", "trial line", "far from its end"])
