@@ -28,8 +28,10 @@ def open_copy(folder: Path) -> LocalCopy:
     """Open the local copy of the triad's seat table in a state folder. Raises ConfigError."""
     try:
         return LocalCopy(folder)
-    except (sqlite3.Error, ValueError) as error:
+    except (sqlite3.Error, OSError, ValueError) as error:
         advice = "Free space on this disk. If a newer palserver has written the file, use that one."
+        if isinstance(error, OSError):
+            advice = "Check that it is a file that the server may write, on a disk with free space."
         advice = explain_unwritable(folder, f"{FILE}*") or advice
         raise ConfigError(f"Cannot use {folder / FILE}: {error}.", advice=advice) from error
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from palclient import ConfigError
 from palserver.model.seats import (
     DEAD_LIMIT,
     FRESH,
@@ -16,6 +17,7 @@ from palserver.model.seats import (
     first_number,
 )
 from palserver.triad.etcd import Entry
+from palserver.triad.growth import open_copy
 from palserver.triad.lineage import (
     EARLIEST_S,
     HISTORY_TERMS,
@@ -124,6 +126,13 @@ def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
         assert not copy.problem
     with closing(LocalCopy(tmp_path)) as copy:
         assert set(copy.rows()) == {"a", "b"}
+
+
+def test_a_copy_that_cannot_be_opened_is_named_with_a_remedy(tmp_path):
+    (tmp_path / FILE).mkdir()
+    with pytest.raises(ConfigError, match=f"Cannot use .*{FILE}") as caught:
+        open_copy(tmp_path)
+    assert "is a file that the server may write" in caught.value.advice
 
 
 def changes_of(*writes):
