@@ -105,9 +105,12 @@ def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
     new = after.servers.split(",")
     known = [*old, *use.recent_triad.split(",")] if len(old) == 1 and use.recent_triad else old
     # A single server that grows to three needs a new name as its secondary.
-    for role, name in zip(("primary", "secondary")[: len(old)], new, strict=False):
-        if is_among(name, known):
-            continue
+    places = zip(("primary", "secondary")[: len(old)], new, strict=False)
+    unknown = {role: name for role, name in places if not is_among(name, known)}
+    # A swap with the tertiary is no remedy if another new name could then become master.
+    can_swap = len(unknown) == 1 and is_among(new[-1], known)
+    swap = " Or make that machine the tertiary, which is never master." if can_swap else ""
+    for role, name in unknown.items():
         if len(new) == 1:
             yield (
                 f"{name} is a new name. Programs that know only {before.servers} lose their seats."
@@ -117,8 +120,7 @@ def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
             yield (
                 f"{name} is a new name, and is the {role}. Programs that know only {before.servers}"
                 " lose their seats as soon as it is master. Redirect the clients first:"
-                f" `palclient redirect --to {after.servers}`. Or make that machine the tertiary,"
-                " which is never master."
+                f" `palclient redirect --to {after.servers}`.{swap}"
             )
 
 

@@ -246,6 +246,23 @@ def test_nor_to_a_member_that_has_only_held_back(site):
     assert memory.recent_triad(site.wall_s() + 400 * DAY_S) == servers
 
 
+@pytest.mark.parametrize(
+    "old, new, helps",
+    [
+        ("1@a,1@b,1@c", "1@d,1@b,1@c", True),
+        ("1@a", "1@d,1@e,1@a", True),
+        ("1@a,1@b,1@c", "1@d,1@b,1@e", False),
+        ("1@a,1@b,1@c", "1@d,1@e,1@c", False),
+        ("1@a", "1@d,1@a,1@e", False),
+    ],
+)
+def test_the_place_of_the_tertiary_is_advised_only_where_it_helps(site, old, new, helps):
+    served = Served.of(read_files(site.settings))
+    before, after = (replace(served, servers=each) for each in (old, new))
+    warning = judge_change(before, after, Use(), Others(), 0.0).warnings[0]
+    assert ("redirect --to" in warning, "make that machine the ter" in warning) == (True, helps)
+
+
 def test_the_name_of_a_replaced_machine_is_new_again(site):
     served = Served.of(read_files(site.settings))
     old, new = (replace(served, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
@@ -273,7 +290,7 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
     assert (judged.problems, len(judged.warnings)) == ([], bool(role))
     for warning in judged.warnings:
         assert f"is the {role}" in warning
-        assert f"first: `palclient redirect --to {after}`. Or make that machine the ter" in warning
+        assert f"first: `palclient redirect --to {after}`." in warning
 
 
 @pytest.mark.parametrize(
