@@ -21,16 +21,36 @@ _WORD = r'(?:"[^"]{0,200}"|[^\s,#]{1,200}?)'
 # What is left of a line end may follow a number directly, such as ``^M`` or ``<br>``.
 _NUMBER = r"[0-9]{1,10}[^\s,#]{0,8}?"
 
+# With their arguments, these keywords can be ordinary English: "do not include any user here".
+_PROSE = frozenset({"INCLUDE", "EXCLUDE", "RESERVE", "MAX", "LINGER", "TIMEOUT"})
+_PROSE |= {"DEBUGLOG", "REPORTLOG"}
+_search_identifier = re.compile(r"[A-Z]{2}|[A-Za-z][0-9_]").search
+
 
 class _Option(NamedTuple):
     """An option with its arguments, such as ``MAX 2 DRAW USER ann``, found anywhere in a line.
 
     ``before`` is the text between this option and the previous option, or the start of the line.
+    ``arguments`` are the words that follow the keyword.
     """
 
     keyword: str
     column: int
     before: str
+    arguments: Sequence[str]
+
+    @property
+    def may_be_prose(self) -> bool:
+        """Whether these words could also be the end of an English sentence.
+
+        The parser accepts keywords in lower case. Such an option is told from a sentence by a
+        feature or type such as ``DRAW`` or ``f1``, or by a group that the line has named before.
+        """
+        if self.keyword.isupper() or self.keyword.upper() not in _PROSE:
+            return False
+        # The last argument tells nothing, since a sentence may end with a name too.
+        has_identifier = any(map(_search_identifier, self.arguments[:-1]))
+        return not has_identifier and f"group {self.arguments[-1]} " not in self.before
 
 
 class JoinedLines:
@@ -87,7 +107,8 @@ class JoinedLines:
             arguments = self._write_pattern(keyword.upper())
             end = r"\s" if keyword in GROUP_TYPES else self._end
             if whole := re.compile(arguments + end).match(line, position):
-                yield _Option(keyword, found.start() + 1, line[last_end : found.start()].strip())
+                before = line[last_end : found.start()].strip()
+                yield _Option(keyword, found.start() + 1, before, whole[0].split())
                 position = last_end = whole.end()
             elif in_sentence := re.compile(arguments + r"[\s,]").match(line, position):
                 # Skip the arguments: the type GROUP among them begins no GROUP line.
@@ -128,5 +149,5 @@ def _find_swallowed(options: Sequence[_Option], *, is_alone: bool) -> _Option | 
         return None
     first = swallowed[0]
     follows_option = first is not options[0] and "#" not in first.before
-    is_only_rule = is_alone and first.keyword.isupper() and not first.before.endswith(":")
+    is_only_rule = is_alone and not first.may_be_prose and not first.before.endswith(":")
     return first if follows_option or len(swallowed) > 1 or is_only_rule else None

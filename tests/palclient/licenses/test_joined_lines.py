@@ -38,7 +38,18 @@ def test_options_inside_a_comment_or_a_group(line):
     assert joined(f"# Rules\n{line}\nLINGER MESH 5") == [2]
 
 
-@pytest.mark.parametrize("line", ["# Ltd EXCLUDE DRAW USER bob", "# Ltd TIMEOUTALL 60 # The end"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "# Ltd EXCLUDE DRAW USER bob",
+        "# Ltd TIMEOUTALL 60 # The end",
+        "# Ltd exclude DRAW user bob",
+        "# Ltd Reserve 1 f1 User bob",
+        "# ltd timeout my_cad 900",
+        "# ltd timeoutall 60",
+        "# ltd group roads ann bob max 2 draw group roads",
+    ],
+)
 def test_one_option_after_other_words_counts_only_as_the_whole_file(line):
     assert joined(f"\n{line}\n") == [2]
     assert joined(f"{line}\n# Another comment") == []
@@ -49,7 +60,13 @@ def test_one_option_after_other_words_counts_only_as_the_whole_file(line):
     [
         "\n".join(f"# {line}" for line in LINES),
         "\r".join(LINES),
+        "\n".join(f"# {line}" for line in LINES).lower(),
         "# MAX 2 DRAW GROUP Roads",
+        "# max 2 DRAW group Roads",
+        "# Off since June: max 2 DRAW user ann",
+        "# Ask IT before you exclude the host PC7",
+        "# One day we may reserve 2 for group Roads",
+        "# We have no reportlog yet",
         "## \tEXCLUDE DRAW USER bob # he has left",
         "# TIMEOUTALL 3600 # MAX 2 DRAW USER ann",
         "# Off since June: MAX 2 DRAW USER ann",
