@@ -208,6 +208,8 @@ class TriadAdministration(Administration):
             own: dict[str, Any] = dict(await super().execute("reread", arguments))
             stale = {alert.text for alert in node.alerts()}
             # A server that has never run, such as a new machine, has no old files to replace.
+            # Without a quorum, `joined` may be empty or outdated, and a server that runs with the
+            # old files would pass for a new one.
             store = node.store
             new = node.names.keys() - store.roster.joined if store.view().quorum else ()
             outcomes = await self._ask_others("reread", {"force": bool(arguments.get("force"))})
