@@ -74,26 +74,31 @@ class Relay:
             )
             with suppress(TimeoutError):
                 async with asyncio.timeout(ANSWER_S):
-                    for server, name in names.items():
-                        if outcome := await self._wait_for(server, name):
-                            outcomes[server] = outcome
+                    # All servers are looked at in turn. Otherwise one that hangs would use up the
+                    # time, and the answer of the other would be lost.
+                    while waiting := [
+                        server
+                        for server in names
+                        if server in self._store.roster.others and server not in outcomes
+                    ]:
+                        await asyncio.sleep(POLL_S)
+                        for server in waiting:
+                            if outcome := await self._read_answer(names[server]):
+                                outcomes[server] = outcome
             await etcd.call("lease/revoke", {"ID": str(lease)})
         return outcomes
 
-    async def _wait_for(self, server: str, name: str) -> Any:
-        """Wait until ``server`` has written its answer to a command to etcd, and return the answer.
+    async def _read_answer(self, name: str) -> Any:
+        """Return the answer to a command from etcd; None if it is not complete yet.
 
-        ``name`` is the random id under which the command was sent. The result is None if that
-        server is down, or stops before it answers.
+        ``name`` is the random id under which the command was sent.
         """
         etcd = self._etcd
-        while server in self._store.roster.others:
-            await asyncio.sleep(POLL_S)
-            if etcd.entries(await etcd.call("kv/range", etcd.keys(ANSWERS + name))):
-                pages = etcd.pages(f"{ANSWERS}{name}/", sizes=[2])
-                parts = [each.value async for _, page in pages for each in page.values()]
-                return json.loads(zlib.decompress(b"".join(parts))) if parts else None
-        return None
+        if not etcd.entries(await etcd.call("kv/range", etcd.keys(ANSWERS + name))):
+            return None
+        pages = etcd.pages(f"{ANSWERS}{name}/", sizes=[2])
+        parts = [each.value async for _, page in pages for each in page.values()]
+        return json.loads(zlib.decompress(b"".join(parts))) if parts else None
 
     def answer_new(self) -> None:
         """Start a task for each new administrator's command that was passed on to this server.
@@ -112,7 +117,13 @@ class Relay:
         server, *request = json.loads(entry.value)
         if server != self._store.own.server:
             return
-        outcome = await outcome_of(self._execute, json.dumps(request).encode())
+        try:
+            outcome = await outcome_of(self._execute, json.dumps(request).encode())
+        except Exception as error:
+            # Nobody awaits this task, and the asking server would wait for its whole time limit.
+            log.exception("The %s of another server has failed.", request[0])
+            failure = f"The command has failed on that server: {error!r}."
+            outcome = {"error": failure, "advice": "See its log.", "is_config": False}
         content = await asyncio.to_thread(zlib.compress, json.dumps(outcome).encode())
         key = ANSWERS + entry.key.removeprefix(ASKED)
         try:
