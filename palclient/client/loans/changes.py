@@ -3,8 +3,8 @@
 Each of these changes gives the seats another checkout id at the servers, and the master's answer
 may be lost. So the client writes each change into the loan's files before it sends the request:
 
-- New loan: the loan's file is created without a grant. If no answer comes, the next checkout or
-  borrowing of the feature returns the loan.
+- New loan: the loan's file is created without a grant. If no answer comes, the loan is returned in
+  the background, and again by the next checkout or borrowing of the feature.
 - A lease becomes a loan: the file is created without a grant, and stays locked. If no answer comes,
   the lease takes its seats back (`TakeBack`).
 - Extension: the old and the new id are written to the ``.notes`` file. If no answer comes, the loan
@@ -246,6 +246,9 @@ def _ask_for_loan(
     elif request.replaces:
         error.advice += " If a server lends the seat after all, the lease takes it back."
     else:
+        # The file does not say which servers were asked. After a redirect the new servers would
+        # confirm the loan's return, while the former servers kept the seat until the loan's end.
+        servers.session.returns.give_up(seat.id)
         error.advice += (
             f" The seat may be borrowed anyway: run palclient borrow --return {seat.feature}"
             " as soon as a license server answers."
