@@ -26,7 +26,7 @@ from palclient import logs
 from palclient.client.arguments import new_id
 from palclient.client.explaining import describe_redirect, explain_error
 from palclient.client.origin import Move
-from palclient.client.route import MasterAnswer, Route
+from palclient.client.route import Address, MasterAnswer, Route
 from palclient.client.session import Session, open_session
 from palclient.client.settings import Settings
 from palclient.core.checkout import LEAST_POLL_S, WaitLimits, checkout, sleep
@@ -354,6 +354,8 @@ class Follower:
         # The leases that got no seat at the last look, and their requests to other servers.
         self._waiting: list[LeaseRecord] = []
         self._moves: dict[str, Move] = {}
+        # The servers without TLS of which the log has warned last.
+        self._plain: Address | None = None
 
     def start(self, urgent: Settings | None = None) -> None:
         """Start the background loop that reads the settings again, or wake it. Does not block.
@@ -441,6 +443,10 @@ class Follower:
         session = self._session
         yield from settings.read_flow(READ_S)
         route = settings.route
+        is_unreported = records and route and route.address != self._plain
+        if route and is_unreported and not session.route.may_lead_to(route):
+            self._plain = route.address
+            logs.write("warning", "%s", describe_redirect(session.route, settings).strip())
         # A first attempt asks each server once, so that a waiting caller soon has its error.
         lead = yield from look(session, settings, ASK_S if route and route.answer else 0.0, since)
         if lead.session is not session:

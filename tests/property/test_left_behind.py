@@ -1,5 +1,6 @@
 """What a client leaves at its former servers, and in its log, when it cannot finish there."""
 
+import logging
 from random import Random
 
 import pytest
@@ -37,3 +38,15 @@ def test_a_loan_whose_answer_was_lost_is_returned_in_the_background(admin, is_re
     office.wait(TTL_S)
     assert old.in_use() == 0
     assert not is_redirected or new.in_use() == 1
+
+
+def test_one_warning_says_that_a_lease_does_not_leave_tls(admin, caplog):
+    office, old = admin.office, admin.site
+    admin.secure()
+    lease = office.keep(Client(**admin.arguments).checkout("F"))
+    admin.move(SOLD, has_tls=False)
+    old.is_off = True
+    with caplog.at_level(logging.WARNING, logger="palclient"):
+        office.wait(3 * TTL_S)
+    [warning] = [each for each in caplog.messages if f"27000@{admin.names[0]}" in each]
+    assert ("without TLS" in warning, lease.valid) == (True, False)
