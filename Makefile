@@ -383,7 +383,7 @@ $(DESKTOP)/.ready: requirements/dev.txt requirements/desktop.txt pyproject.toml
 desktop-tools: $(DESKTOP)/.ready
 	@PYTHON=$(DESKTOP)/bin/python sh tools/install_desktop.sh
 
-# PICTURES=folder saves a picture of each state; that needs ImageMagick.
+# PICTURES=folder saves a picture of each state.
 test-dialogs: desktop-tools
 	REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest -n 2 tests/desktop
 
