@@ -57,6 +57,16 @@ class KeyLines:
             for kept in keys
         }
 
+    def lacks_license(self, kept: KeptKey, at: float) -> bool:
+        """Return whether a feature or version of the key has no valid line at the time ``at``.
+
+        All lines of the file count, also those whose signatures could not be stored with the key.
+        """
+        wanted = [*self.read([kept])[kept], *kept.dated_lines]
+        wanted += (Line(feature=feature, version="0") for feature in kept.features)
+        valid = [line for line in map(self._describe, self._parsed[1]) if line.is_valid(at)]
+        return not all(any(e.permits(line.feature, line.version) for e in valid) for line in wanted)
+
     def accept(self, kept: KeptKey, new: LicenseFile) -> KeptKey:
         """Remove the key's lines that its newly installed license replaces, and return the key.
 

@@ -17,7 +17,7 @@ from palclient.keys import shop
 from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.key_lines import KeyLines
 from palclient.keys.model import KeptKey, Line, Outcome
-from palclient.keys.schedule import Need, is_abandoned, list_dated, schedule_calls
+from palclient.keys.schedule import DAY_S, HOUR_S, Need, is_abandoned, list_dated, schedule_calls
 from palclient.keys.shop import ANSWER_S, ShopUnreachable, hide_key
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.versions import version_key
@@ -33,6 +33,9 @@ ATTEMPT_S = 30.0
 # How long a deactivation waits for a renewal that is under way.
 TURN_S = 10.0
 _TEXT_LIMIT = 2000
+
+# By license file and key: when this process last made a call that it could not store.
+_uncounted_at: dict[tuple[str, str], float] = {}
 
 
 class Keyring:
@@ -209,10 +212,24 @@ class Keyring:
                     return None
                 self._count_call(stored, key)
         except ConfigError as error:
-            # A call that cannot be counted is left out: it would be made at every start.
-            logs.write("warning", "%s: the license is not renewed: %s", self.product.name, error)
-            return None
+            logs.write("warning", "%s: the renewal cannot be stored: %s", self.product.name, error)
+            return self._claim_uncounted(key)
         return stored[key]
+
+    def _claim_uncounted(self, key: str) -> KeptKey | None:
+        """Return a due key whose call cannot be stored, if the call is to be made anyway.
+
+        Every start of a program would repeat such a call. So it is left out until the last day of
+        the license, when a full disk would otherwise lock out a user who has paid. From then on,
+        each process makes it once an hour.
+        """
+        now, name = wall_clock.read_clock(), (self._file, key)
+        kept = next((each for each in self.keys if each.key == key), None)
+        is_recent = abs(now - _uncounted_at.get(name, -inf)) < HOUR_S
+        if kept is None or is_recent or not self.lines.lacks_license(kept, now + DAY_S):
+            return None
+        _uncounted_at[name] = now
+        return kept
 
     def renew_now(self) -> None:
         """Call the shop with each key, due or not, until the license improves: "Try again"."""

@@ -23,7 +23,7 @@ AFTER_FAILURES_IN_LAST_DAYS_S = HOUR_S
 JITTER = 0.1
 # The longest pause while a program runs without the key's license.
 WITHOUT_LICENSE_S = HOUR_S
-# For how long after a line's end a program whose feature is not known counts as without it.
+# For how long after a line's end a program may still be waiting for its feature.
 LAPSE_LASTS_S = 90 * DAY_S
 # After the user has pressed Buy or Renew: the pause, and for how long it applies.
 WHILE_PAYING_S = MINUTE_S
@@ -77,7 +77,7 @@ def schedule_calls(
             due[kept.key] = _find_due_time(kept, lines, now, last_days_s, wanted)
         else:
             due[kept.key] = inf
-        if need is None and _has_lapsed(kept, lines, now):
+        if _has_lapsed(kept, lines, now, need):
             due[kept.key] = min(due[kept.key], _add(kept.asked_at, WITHOUT_LICENSE_S, now))
     return due
 
@@ -96,17 +96,19 @@ def _may_bring(kept: KeptKey, lines: Collection[Line], need: Need, *, is_covered
     return True
 
 
-def _has_lapsed(kept: KeptKey, lines: Collection[Line], now: float) -> bool:
+def _has_lapsed(kept: KeptKey, lines: Collection[Line], now: float, need: Need | None) -> bool:
     """Return whether a line of the key has ended lately, and none of its valid lines replaces it.
 
     For example, the card for a module has failed, and the shop now answers with only the program's
-    line. A caller of ``renew_license`` names no feature, so it may be waiting for that module.
+    line. The program may be waiting for that module. Lines for the feature of ``need`` do not
+    count, since ``need`` says whether the program lacks that feature.
     """
     valid = [line for line in lines if line.is_valid(now)]
     return any(
         ended.ends_at <= now < ended.ends_at + LAPSE_LASTS_S
         and not any(line.permits(ended.feature, ended.version) for line in valid)
         for ended in kept.dated_lines
+        if need is None or ended.feature != need.feature
     )
 
 

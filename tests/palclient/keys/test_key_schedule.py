@@ -100,10 +100,11 @@ def test_a_key_is_due_while_a_line_of_it_has_an_end():
         (line(-90, "G"), None, DAY),
         (line(1, "G"), None, DAY),
         (line(-1, version="0.9"), None, DAY),
-        (line(-1, "G"), need(is_met=True), DAY),
+        (line(-1, "G"), need(is_met=True), HOUR),
+        (line(-1, version="2.0"), need(is_met=True), DAY),
     ],
 )
-def test_a_program_of_unknown_needs_may_run_without_a_line_that_has_ended(ended, wanted, expected):
+def test_a_program_may_run_without_a_line_that_has_ended(ended, wanted, expected):
     assert pause([line(30)], wanted, dated_lines=(ended,)) == expected
 
 

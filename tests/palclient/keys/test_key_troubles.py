@@ -36,10 +36,50 @@ def fill_disk(monkeypatch):
     monkeypatch.setattr(kept_keys, "make_private_directory", refuse)
 
 
-def test_a_call_that_cannot_be_counted_is_not_made(user, monkeypatch, caplog):
+def test_a_call_that_cannot_be_counted_waits_for_the_last_day(user, monkeypatch, caplog):
     fill_disk(monkeypatch)
+    user.move_clock(28 * DAY)
     assert (user.renew(), user.calls) == (False, [])
     assert "No space left" in caplog.text
+    user.move_clock(DAY)
+    assert user.renew()
+    # The new line counts, although the key could not be stored with it.
+    user.move_clock(2 * DAY)
+    assert (user.renew(), len(user.calls)) == (False, 1)
+
+
+def test_a_running_program_keeps_its_subscription_on_a_full_disk(user, monkeypatch):
+    program = user.start()
+    fill_disk(monkeypatch)
+    for _ in range(130):
+        user.wait(DAY / 2, step=DAY / 2)
+        assert program.is_licensed
+    assert len(user.calls) == 3
+
+
+def test_calls_that_cannot_be_counted_are_an_hour_apart(user, monkeypatch):
+    fill_disk(monkeypatch)
+    user.fail(ActivationRefused("Your card was declined."))
+    user.move_clock(40 * DAY)
+    for _ in range(7):
+        user.renew()
+        user.move_clock(HOUR / 3)
+    assert len(user.calls) == 3
+
+
+def test_a_module_that_is_paid_again_comes_back_within_the_hour(computer):
+    issue = computer.local.issue
+    both = computer.shop = lambda _key: issue("F") + issue("G", days=3)
+    computer.activate()
+    computer.start()
+    computer.shop = lambda _key: issue("F")
+    computer.wait(5 * DAY + HOUR, step=HOUR)
+    with pytest.raises(PalError):
+        checkout("G", **computer.local.arguments)
+    computer.shop = both
+    computer.wait(HOUR)
+    with checkout("G", **computer.local.arguments) as module:
+        assert module.is_local
 
 
 def test_a_paid_license_is_installed_although_the_keys_cannot_be_written(user, monkeypatch):
