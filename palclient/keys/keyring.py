@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from datetime import date
 from functools import partial
 from math import inf
@@ -36,6 +36,9 @@ _TEXT_LIMIT = 2000
 
 # By license file and key: when this process last made a call that it could not store.
 _uncounted_at: dict[tuple[str, str], float] = {}
+# By license file and stored key: that key with the answers that this process could not store.
+# An entry no longer applies once any program has changed the stored key.
+_unstored: dict[tuple[str, KeptKey], KeptKey] = {}
 
 
 class Keyring:
@@ -80,8 +83,26 @@ class Keyring:
         stored: dict[str, KeptKey] = {}
         if self._keeps_keys:
             with suppress(ConfigError):
-                stored = read_keys(self._file)
+                stored = self._add_unstored(read_keys(self._file))
         return self._select(stored)
+
+    def _add_unstored(self, stored: dict[str, KeptKey]) -> dict[str, KeptKey]:
+        """Add to ``stored`` the answers that this process could not store, and return it."""
+        stored |= {key: _unstored.get((self._file, kept), kept) for key, kept in stored.items()}
+        return stored
+
+    @contextmanager
+    def _changing_keys(self) -> Iterator[dict[str, KeptKey]]:
+        """Do as `changing_keys`, and also store the answers that could not be stored before."""
+        with changing_keys(self._file) as stored:
+            yield self._add_unstored(stored)
+
+    def _change_in_memory(self, key: str, change: Callable[[KeptKey], KeptKey]) -> None:
+        """Change a key for this process only, until the file of keys can be written again."""
+        with suppress(ConfigError):
+            if (kept := read_keys(self._file).get(key)) is not None:
+                _unstored[self._file, kept] = change(_unstored.get((self._file, kept), kept))
+        self.read()
 
     def _select(self, stored: dict[str, KeptKey]) -> dict[KeptKey, list[Line]]:
         """Pick the product's keys from all ``stored`` keys, set `keys`, and return their lines."""
@@ -156,7 +177,7 @@ class Keyring:
         return old, new
 
     def _keep(self, key: str, new: LicenseFile) -> None:
-        with changing_keys(self._file) as stored:
+        with self._changing_keys() as stored:
             # The same key in another spelling must not leave its lines behind at a deactivation.
             same = [stored.pop(text) for text in tuple(stored) if shop.is_same_key(text, key)]
             kept = KeptKey(
@@ -207,7 +228,7 @@ class Keyring:
         call.
         """
         try:
-            with changing_keys(self._file) as stored:
+            with self._changing_keys() as stored:
                 if key not in self._list_due(self._select(stored), need):
                     return None
                 self._count_call(stored, key)
@@ -241,7 +262,7 @@ class Keyring:
             if self.ends_at and not kept.has_brought(self._feature):
                 continue
             counted = kept
-            with suppress(ConfigError), changing_keys(self._file) as stored:
+            with suppress(ConfigError), self._changing_keys() as stored:
                 if kept.key in stored:
                     counted = self._count_call(stored, kept.key)
             self._renew_within(counted, deadline - monotonic())
@@ -251,7 +272,7 @@ class Keyring:
     def note_purchase(self, pressed_at: float) -> None:
         """Store that the user has pressed Buy or Renew, which makes the keys due each minute."""
         if self.product.renews and self.read():
-            with suppress(ConfigError), changing_keys(self._file) as stored:
+            with suppress(ConfigError), self._changing_keys() as stored:
                 for kept in self._select(stored):
                     stored[kept.key] = replace(kept, purchase_at=pressed_at)
 
@@ -301,18 +322,19 @@ class Keyring:
 
     def _install_renewal(self, key: str, answer: bytes) -> None:
         install = partial(install_for, answer, self._file, self._publisher_keys)
-        has_tried = False
+        has_tried, new = False, None
         try:
-            with changing_keys(self._file) as stored:
+            with self._changing_keys() as stored:
                 has_tried = True
                 if key in stored:
-                    stored[key] = self.lines.accept(stored[key], install()[1])
+                    new = install()[1]
+                    stored[key] = self.lines.accept(stored[key], new)
                 self._select(stored)
         except ConfigError:
-            if has_tried:
+            if has_tried and new is None:
                 raise
             # A state folder that is full or read-only must not keep a paid license from the user.
-            install()
+            self._change_in_memory(key, partial(self.lines.accept, new=new or install()[1]))
 
     def _note_failure(self, called: KeptKey, error: PalError) -> None:
         """Log why a renewal has failed, and store that for the windows of later starts."""
@@ -322,18 +344,22 @@ class Keyring:
         logs.write("warning", "%s: the license is not renewed: %s", name, detail)
         if isinstance(error, LocalLicenseRefused):
             error.feature = self.product.name
+
+        def fail(kept: KeptKey) -> KeptKey:
+            # A call that has hung must not undo a license that has arrived since it began.
+            is_licensed = kept.outcome is Outcome.ACCEPTED and not kept.has_failed
+            is_outdated = is_licensed and kept.answered_at != called.answered_at
+            return kept if is_outdated else _add_failure(kept, error, detail)
+
         try:
-            with changing_keys(self._file) as stored:
-                kept = stored.get(called.key)
-                # A call that has hung must not undo a license that has arrived since it began.
-                if kept is not None and (kept.has_failed or kept.outcome is Outcome.REFUSED):
-                    stored[kept.key] = kept = _add_failure(kept, error, detail)
+            with self._changing_keys() as stored:
+                if called.key in stored:
+                    stored[called.key] = kept = fail(stored[called.key])
                     if is_abandoned(kept, self.lines.read([kept])[kept], kept.answered_at):
                         del stored[kept.key]
                 self._select(stored)
         except ConfigError:
-            failed = _add_failure(called, error, detail)
-            self.keys = tuple(failed if each.key == failed.key else each for each in self.keys)
+            self._change_in_memory(called.key, fail)
 
     # --------------------------------------------------------------------------------- deactivation
 
@@ -356,7 +382,7 @@ class Keyring:
             raise errors[0]
 
     def _deactivate(self, kept: KeptKey) -> None:
-        with changing_keys(self._file) as stored:
+        with self._changing_keys() as stored:
             if kept.key not in stored:
                 return
             # This counts as a call, so that no renewal begins meanwhile.
@@ -367,7 +393,7 @@ class Keyring:
         except PalError:
             if kept.outcome is not Outcome.REFUSED:
                 raise
-        with changing_keys(self._file) as stored:
+        with self._changing_keys() as stored:
             brought = set(stored.pop(kept.key, kept).signatures)
             # Two keys may have brought the same line, which then stays with the other key.
             self.lines.remove(brought - _list_signatures(stored.values()))

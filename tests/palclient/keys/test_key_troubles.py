@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.model import Outcome
 from palclient.keys.shop import free_place, hide_key
 from tests.dialogs import environ, set_site  # noqa: F401
+from tests.palclient.keys.test_subscriptions import UNPAID, deactivate, read_window
 from tests.subscribers import DAY, HOUR, computer  # noqa: F401
 
 
@@ -65,6 +67,47 @@ def test_calls_that_cannot_be_counted_are_an_hour_apart(user, monkeypatch):
         user.renew()
         user.move_clock(HOUR / 3)
     assert len(user.calls) == 3
+
+
+@pytest.fixture(params=["make_private_directory", "replace_file"], ids=["read-only", "full"])
+def disk(request, user, monkeypatch):  # noqa: ARG001 - the key is stored first
+    """Fail before the keys are read or when they are written, until ``disk.undo()``."""
+    with monkeypatch.context() as patch:
+        patch.setattr(kept_keys, request.param, Mock(side_effect=OSError("The disk refuses.")))
+        yield patch
+
+
+@pytest.mark.parametrize("days", [0, 2])
+def test_deactivation_removes_the_lines_that_came_while_no_key_could_be_stored(user, disk, days):
+    program = user.start()
+    user.wait(65 * DAY, step=DAY)
+    disk.undo()
+    user.wait(days * DAY, step=DAY)
+    assert "is deactivated here" in deactivate(user, program).text
+    assert not user.local.path.exists()
+
+
+@pytest.mark.usefixtures("disk")
+def test_a_renewal_that_cannot_be_stored_is_no_failure(user, caplog):
+    user.move_clock(29 * DAY)
+    assert user.renew()
+    assert "not renewed" not in caplog.text
+    assert "renews by itself" in read_window(user).text
+
+
+@pytest.mark.parametrize(
+    "error, words, main",
+    [(OSError(), "not be reached", Action.RETRY), (UNPAID, UNPAID.user_message, Action.RENEW)],
+)
+@pytest.mark.usefixtures("disk")
+def test_the_pages_tell_of_a_failure_that_cannot_be_stored(user, error, words, main):
+    user.fail(error)
+    user.move_clock(29 * DAY)
+    pages = [read_window(user)]
+    user.end_programs()
+    user.move_clock(2 * DAY)
+    pages.append(user.start().page)
+    assert [(words in page.text, page.default) for page in pages] == [(True, main)] * 2
 
 
 def test_a_module_that_is_paid_again_comes_back_within_the_hour(computer):
