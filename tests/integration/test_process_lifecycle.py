@@ -563,13 +563,16 @@ def test_a_program_that_handles_two_quick_interrupts_lives_on(triad: FakeTriad) 
 
 
 FORKED = """
-import os, signal, sys
+import os, signal, sys, time
 from palclient import Client, install_signal_handlers
 install_signal_handlers()
 lease = Client(sys.argv[1]).checkout("X")
 child = os.fork()
 if not child:
-    signal.pause()
+    # Not signal.pause(), which would sleep for ever after a signal that comes just before it.
+    for _ in range(6000):
+        time.sleep(0.01)
+    os._exit(1)
 print("held", flush=True)
 sys.stdin.readline()
 os.kill(child, signal.SIGTERM)
