@@ -7,7 +7,8 @@ here needs a window: the license dialog is one caller, and ``functions.py`` is t
 All programs of a user share the kept keys. A program counts a call in that file, under a lock,
 before it makes the call, so two programs never make the same call. No lock is held during a call,
 since the shop may take any time. An answer is therefore installed only if its key is still kept:
-the user may have deactivated the key meanwhile.
+the user may have deactivated the key meanwhile. While the file cannot be written, each process
+counts its calls in memory instead, and makes them only from a license's last day on.
 
     functions.py   ``activate_license`` and ``renew_license``, for programs without our windows
     renewer.py     the thread that renews while a lease of ``acquire`` lives, and updates the lease

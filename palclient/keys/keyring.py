@@ -17,7 +17,14 @@ from palclient.keys import shop
 from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.key_lines import KeyLines
 from palclient.keys.model import KeptKey, Line, Outcome
-from palclient.keys.schedule import DAY_S, HOUR_S, Need, is_abandoned, list_dated, schedule_calls
+from palclient.keys.schedule import (
+    UNSTORED_BEFORE_END_S,
+    WHILE_UNSTORED_S,
+    Need,
+    is_abandoned,
+    list_dated,
+    schedule_calls,
+)
 from palclient.keys.shop import ANSWER_S, ShopUnreachable, hide_key
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.versions import version_key
@@ -246,8 +253,9 @@ class Keyring:
         """
         now, name = wall_clock.read_clock(), (self._file, key)
         kept = next((each for each in self.keys if each.key == key), None)
-        is_recent = abs(now - _uncounted_at.get(name, -inf)) < HOUR_S
-        if kept is None or is_recent or not self.lines.lacks_license(kept, now + DAY_S):
+        is_recent = abs(now - _uncounted_at.get(name, -inf)) < WHILE_UNSTORED_S
+        soon = now + UNSTORED_BEFORE_END_S
+        if kept is None or is_recent or not self.lines.lacks_license(kept, soon):
             return None
         _uncounted_at[name] = now
         return kept

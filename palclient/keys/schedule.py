@@ -28,6 +28,10 @@ LAPSE_LASTS_S = 90 * DAY_S
 # After the user has pressed Buy or Renew: the pause, and for how long it applies.
 WHILE_PAYING_S = MINUTE_S
 PAYING_LASTS_S = 15 * MINUTE_S
+# While the file of keys cannot be written: how long before a license's end the calls begin, and the
+# pause between two calls of one process.
+UNSTORED_BEFORE_END_S = DAY_S
+WHILE_UNSTORED_S = HOUR_S
 # How many days before its end a license is in its "last days" if ``remind_days`` is 0.
 USUAL_LAST_DAYS = 7
 # For how long after the end of its last line a key must be refused before it is dropped.

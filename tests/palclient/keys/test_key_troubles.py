@@ -45,8 +45,10 @@ def test_a_call_that_cannot_be_counted_waits_for_the_last_day(user, monkeypatch,
     assert "No space left" in caplog.text
     user.move_clock(DAY)
     assert user.renew()
-    # The new line counts, although the key could not be stored with it.
     user.move_clock(2 * DAY)
+    assert (user.renew(), len(user.calls)) == (False, 1)
+    # The new line also counts in a new process, which does not know that the key has brought it.
+    monkeypatch.setattr(keyring, "_unstored", {})
     assert (user.renew(), len(user.calls)) == (False, 1)
 
 
@@ -57,6 +59,31 @@ def test_a_running_program_keeps_its_subscription_on_a_full_disk(user, monkeypat
         user.wait(DAY / 2, step=DAY / 2)
         assert program.is_licensed
     assert len(user.calls) == 3
+
+
+def test_a_deleted_license_comes_back_although_no_call_can_be_counted(user, monkeypatch):
+    # As after an upgrade from release 0.5.0, which stores only the features of a key.
+    next(kept_keys._find_file(str(user.local.path)).parent.glob("*.notes")).unlink()
+    user.local.path.unlink()
+    fill_disk(monkeypatch)
+    assert user.renew()
+
+
+def test_a_module_that_has_ended_is_asked_for_although_no_call_can_be_counted(
+    computer, monkeypatch
+):
+    issue = computer.local.issue
+    computer.shop = lambda _key: issue("F") + issue("G", days=3)
+    computer.activate()
+    computer.shop = lambda _key: issue("F")
+    computer.move_clock(5 * DAY)
+    computer.renew()
+    # Only the stored key still knows of the module.
+    computer.local.path.write_text(issue("F"))
+    fill_disk(monkeypatch)
+    computer.shop = lambda _key: issue("F") + issue("G", days=3)
+    computer.move_clock(HOUR)
+    assert computer.renew()
 
 
 def test_calls_that_cannot_be_counted_are_an_hour_apart(user, monkeypatch):
