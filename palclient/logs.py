@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from _thread import get_ident
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -26,6 +27,8 @@ LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40, "critical": 50}
 # Keyed by the id of a thread that must not block in a log handler. Each value calls a function with
 # a record on another thread.
 forwarders: dict[int, Callable[[Any, Any], None]] = {}
+# The causes that `warn_visibly` has printed, each with the ID of the process that printed it.
+_printed: dict[tuple[int, Hashable], object] = {}
 
 
 def register() -> None:
@@ -145,3 +148,41 @@ def _handle(found: Logger, record: LogRecord) -> None:
         # A handler or filter of the application failed. That must not affect a lease, and it
         # cannot be logged.
         sys.excepthook(type(failure), failure, failure.__traceback__)
+
+
+def warn_visibly(cause: Hashable, message: str, *values: object) -> None:
+    """Log a warning, or print it to standard error if the application has configured no logging.
+
+    Every call is logged, but each ``cause`` is printed only once per process. This is not a Python
+    warning, because that would fail test suites that run with ``-W error``.
+    """
+    if write("warning", message, *values) or _is_silenced():
+        return
+    # setdefault is atomic, so finalizers can call this without a lock.
+    claim = object()
+    if _printed.setdefault((os.getpid(), cause), claim) is not claim:
+        return
+    line = f"palclient: {hide_secrets(message % values if values else message)}\n"
+    forward = forwarders.get(get_ident())
+    if forward is None:
+        _print(line)
+    else:
+        forward(_print, line)
+
+
+def _is_silenced() -> bool:
+    """Return whether an application without a real log handler has turned our warnings off."""
+    logging = sys.modules.get("logging")
+    if logging is None or not hasattr(logging, "getLogger"):
+        return False
+    known = logging.Logger.manager.loggerDict.get("palclient")
+    found = known if isinstance(known, logging.Logger) else logging.root
+    is_enabled = found.propagate and _is_enabled(found, LEVELS["warning"])
+    return bool(logging.root.handlers) or not is_enabled
+
+
+def _print(line: str) -> None:
+    # sys.stderr is None in a windowed application. It may also be closed, broken or replaced.
+    with suppress(Exception):
+        sys.stderr.write(line)
+        sys.stderr.flush()
