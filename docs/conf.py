@@ -67,19 +67,19 @@ html_theme_options = {"top_of_page_buttons": []}
 
 # The pages in the order in which they are read; others of the same folder follow by themselves.
 MENU = {
-    "Start": ["install", "tutorial", "upgrade", "figures"],
+    "Start": ["install", "tutorial", "upgrade", "benchmarks"],
     "How to": [
         "howto/ship-an-application",
         "howto/web-shop",
-        "howto/after-the-sale",
+        "howto/manage-licenses",
         "howto/run-a-server",
         "howto/console",
-        "howto/three-hosts",
-        "howto/own-etcd",
-        "howto/upkeep",
+        "howto/run-a-triad",
+        "howto/external-etcd",
+        "howto/server-maintenance",
         "howto/test-your-application",
         "howto/desktop",
-        "howto/adapt-the-dialog",
+        "howto/customize-the-dialog",
         "howto/asyncio",
         "howto/clusters",
         "howto/*",
@@ -91,9 +91,9 @@ MENU = {
         "reference/cli",
         "reference/palserver",
         "reference/events",
-        "reference/failures",
+        "reference/errors",
         "reference/doctor",
-        "reference/ini",
+        "reference/configuration",
         "reference/servername",
         "reference/license-file",
         "reference/options-file",
@@ -106,7 +106,11 @@ MENU = {
         "reference/fake-triad",
         "reference/*",
     ],
-    "Explanation": ["explanation/triad", "explanation/lease", "explanation/*"],
+    "Explanation": [
+        "explanation/high-availability",
+        "explanation/lease-lifecycle",
+        "explanation/*",
+    ],
     "Project": ["project/changelog", "project/security", "project/contributing", "project/*"],
 }
 
@@ -282,7 +286,7 @@ class CodesInTheIndex(SphinxTransform):
             for table in section.children:
                 if isinstance(table, nodes.table):
                     names += codes_of(table)
-            is_main = "main" if self.env.docname == "reference/failures" else ""
+            is_main = "main" if self.env.docname == "reference/errors" else ""
             entries = [("single", name, section["ids"][0], is_main, None) for name in names]
             if entries:
                 section.insert(1, addnodes.index(entries=entries))

@@ -1,8 +1,8 @@
 """The control port: control a fake triad over HTTP, from any language.
 
-See docs/reference/control.md. The port listens on the loopback interface and is separate from those
-of the nodes. It serves a web page at ``/``. Requests that other web pages trigger in a browser are
-refused, even if those pages are local.
+See docs/reference/fault-injection.md. The port listens on the loopback interface and is separate
+from those of the nodes. It serves a web page at ``/``. Requests that other web pages trigger in a
+browser are refused, even if those pages are local.
 """
 
 from __future__ import annotations

@@ -30,9 +30,9 @@ def pages_by_query() -> dict[str, str]:
     ]
     raised = {error.code for error in errors if error.code is not None}
     expected = {str(problem.code): "reference/" for problem in PROBLEMS.values()}
-    expected |= {str(number): "reference/failures" for number in raised}
-    expected |= {f"exit code {code.value}": "reference/failures#exit-codes" for code in ExitCode}
-    expected |= {error.__name__: "reference/failures#classes" for error in errors}
+    expected |= {str(number): "reference/errors" for number in raised}
+    expected |= {f"exit code {code.value}": "reference/errors#exit-codes" for code in ExitCode}
+    expected |= {error.__name__: "reference/errors#classes" for error in errors}
     return expected | {kind.code: "reference/doctor" for kind, _ in CHECKS}
 
 

@@ -108,4 +108,4 @@ PLACES: Mapping[str, Finder] = {
     ),
     "after_transfer_before_answer": _before(_accepts(TransferReply)),
 }
-"""The failpoints by name. ``docs/reference/control.md`` describes them."""
+"""The failpoints by name. ``docs/reference/fault-injection.md`` describes them."""

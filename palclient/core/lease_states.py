@@ -1,8 +1,8 @@
 """The states of a lease and the transitions between them, as the table ``TRANSITIONS``.
 
-The overview in ``docs/explanation/lease.md`` is generated from this table. An event that the table
-does not list for a state is a bug, and raises KeyError. `LeaseTable` applies the transitions, and
-tells the application about them.
+The overview in ``docs/explanation/lease-lifecycle.md`` is generated from this table. An event that
+the table does not list for a state is a bug, and raises KeyError. `LeaseTable` applies the
+transitions, and tells the application about them.
 """
 
 from __future__ import annotations

@@ -42,5 +42,5 @@ The other modules work outside a checkout:
 - `usage_report` lists the holders.
 
 docs/reference/licensing-rules.md has the rules as users see them. Citations such as G3 or B7 refer
-to docs/explanation/triad.md.
+to docs/explanation/high-availability.md.
 """

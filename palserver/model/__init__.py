@@ -2,5 +2,5 @@
 
 Begin with `seats`, which says who holds what, and `license_lines`, which says what may be held. A
 *node* is one server, as in the protocol. Citations such as T10 or G2 refer to
-docs/explanation/triad.md.
+docs/explanation/high-availability.md.
 """

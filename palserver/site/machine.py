@@ -1,6 +1,6 @@
 """Find the SERVER line of this machine, and listen on its address. All calls block.
 
-These are the rules T12 and T13 of docs/explanation/triad.md.
+These are the rules T12 and T13 of docs/explanation/high-availability.md.
 """
 
 from __future__ import annotations

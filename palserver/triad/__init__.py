@@ -37,7 +37,7 @@ Why two masters cannot both grant a seat:
    copy has written that copy back to etcd (`Replica.repair`).
 
 The waits need no clocks that agree, only clocks that run at most 2 % too fast or too slow.
-docs/explanation/triad.md lists the cases in which use can still exceed the license.
+docs/explanation/high-availability.md lists the cases in which use can still exceed the license.
 tests/proof/real_triad runs this code under faults, also with single safeguards removed.
 
 Where to change what:
