@@ -151,7 +151,7 @@ $(VENV)/.compiled: $(READY)
 UNIT_TESTS := $(addprefix tests/,palclient palserver fakeserver property scenarios)
 
 test-unit: $(READY)
-	$(BIN)/python -m pytest -n auto -p tests.no_processes -m 'not (slow or long or real)' $(UNIT_TESTS)
+	$(BIN)/python -m pytest -n auto -p tests.support.plugins.no_processes -m 'not (slow or long or real)' $(UNIT_TESTS)
 
 test-all: lint docs
 	$(BIN)/python -m pytest
@@ -183,7 +183,7 @@ bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv
 	@PLAIN_PYTHON='$(abspath $(VENV)-plain)/bin/python' \
 	    BASELINE_PYTHON='$(BASELINE:%=$(CURDIR)/build/baseline-%/.venv/bin/python)' \
-	    $(BIN)/python -m tests.bench $(ROUNDS:%=--rounds %) $(PARTS)
+	    $(BIN)/python -m benchmarks $(ROUNDS:%=--rounds %) $(PARTS)
 
 build/baseline-%/.venv/.ready:
 	@git cat-file -e '$*^{commit}' 2>/dev/null || \
@@ -195,7 +195,7 @@ build/baseline-%/.venv/.ready:
 # Locust has an environment of its own, because it needs many packages.
 # Options: USERS=200 SEATS=100 SECONDS=60
 load: $(READY) $(VENV)-load/.ready
-	@$(BIN)/python -m tests.bench.swarm \
+	@$(BIN)/python -m benchmarks.swarm \
 	    $(USERS:%=--users %) $(SEATS:%=--seats %) $(SECONDS:%=--seconds %)
 
 $(VENV)-load/.ready $(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
@@ -207,23 +207,23 @@ $(VENV)-load/.ready $(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
 # Skips Redis unless redis-server and the Python package redis are installed.
 # Options: EPISODES=10 ROUNDS=5
 compare: $(READY) etcd
-	@$(BIN)/python -m tests.proof.compare $(EPISODES:%=--episodes %)
-	@$(BIN)/python -m tests.triad.figures $(ROUNDS:%=--rounds %)
+	@$(BIN)/python -m benchmarks.compare $(EPISODES:%=--episodes %)
+	@$(BIN)/python -m benchmarks.triad $(ROUNDS:%=--rounds %)
 
 # Options of the simulation: SECONDS=60 or HISTORIES=40000, and SEED=7.
 # Those two limit the fake triad; TRIAD_HISTORIES=500 limits palserver on etcd (5,000).
 # make prints its exit status: "Error 1" is a broken guarantee, "Error 3" a mutation not caught.
 # EPISODES=300 adds chaos tests with real processes, and FAILOVERS=50 failovers of each kind.
 FAILOVERS ?= 50
-CHAOS = $(BIN)/python -m tests.proof.chaos --episodes $(EPISODES) --failovers $(FAILOVERS) \
+CHAOS = $(BIN)/python -m tests.system.chaos --episodes $(EPISODES) --failovers $(FAILOVERS) \
         $(SEED:%=--seed %)
 
 prove: $(READY)
 	@# --help checks the numbers before the simulation starts.
 	@$(if $(EPISODES),$(CHAOS) --help >/dev/null)
-	@$(BIN)/python -m tests.proof.real_triad.prove \
+	@$(BIN)/python -m tests.simulation.etcd_triad.prove \
 	    $(TRIAD_HISTORIES:%=--histories %) $(SEED:%=--seed %)
-	@$(BIN)/python -m tests.proof.simulation.prove \
+	@$(BIN)/python -m tests.simulation.fake_triad.prove \
 	    $(SECONDS:%=--seconds %) $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
 	@$(if $(EPISODES),$(CHAOS))
 
@@ -231,23 +231,23 @@ prove: $(READY)
 
 # Options: HISTORIES=500 SEED=7
 prove-triad: $(READY)
-	@$(BIN)/python -m tests.proof.real_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
+	@$(BIN)/python -m tests.simulation.etcd_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
 
 .PHONY: mutants races
 
-# Option: TESTS=tests/integration/test_events.py
+# Option: TESTS=tests/integration/client/test_events.py
 races: $(READY)
-	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=tests -m 'not slow' $(TESTS)
-	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.late --late=threads -m 'not slow' $(TESTS)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=tests -m 'not slow' $(TESTS)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=threads -m 'not slow' $(TESTS)
 
 # Options: MUTANTS=40 (for each area) SEED=1 AREAS='loans triad-keys'
 mutants: $(READY) $(VENV)-mutants/.ready
-	@$(VENV)-mutants/bin/python tests/proof/mutants.py \
+	@$(VENV)-mutants/bin/python tools/mutation/run.py \
 	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS)
 
 # Options: SECONDS=1800 SEED=7
 soak: $(READY)
-	@$(BIN)/python -m tests.proof.chaos.soak $(SECONDS:%=--seconds %) $(SEED:%=--seed %)
+	@$(BIN)/python -m tests.system.chaos.soak $(SECONDS:%=--seconds %) $(SEED:%=--seed %)
 
 .PHONY: bundle test-bundle test-bundle-windows test-systemd
 
@@ -276,16 +276,16 @@ bundle:
 	@$(BUNDLE)/bin/python -m tools.bundle $(if $(ETCD),--etcd '$(ETCD)') $(GLIBC:%=--glibc %)
 
 test-bundle: $(READY) bundle
-	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/bundle/test_bundle.py
+	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/system/packaging/bundle/test_bundle.py
 
 test-bundle-windows:
 	@PYTHON='$(PYTHON)' tools/wine.sh setup
 	tools/wine.sh python -m tools.bundle
-	TEST_BUNDLE=1 tools/wine.sh python -m pytest tests/bundle/test_bundle.py
+	TEST_BUNDLE=1 tools/wine.sh python -m pytest tests/system/packaging/bundle/test_bundle.py
 
 test-systemd: $(READY) bundle
 	@sh tools/make_guest.sh build/guest
-	TEST_BUNDLE=1 GUEST='$(CURDIR)/build/guest' $(BIN)/python -m pytest -s tests/bundle/test_systemd.py
+	TEST_BUNDLE=1 GUEST='$(CURDIR)/build/guest' $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
 
 PYZ ?= palclient-redirect.pyz
 
@@ -385,20 +385,20 @@ desktop-tools: $(DESKTOP)/.ready
 
 # PICTURES=folder saves a picture of each state.
 test-dialogs: desktop-tools
-	REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest -n 2 tests/desktop
+	REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest -n 2 tests/system/gui
 
 # In a Wine of its own, since the test changes its screen and restarts it.
 test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
 	@PYTHON='$(PYTHON)' tools/wine.sh setup qt
-	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/frozen/test_windows.py
+	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen/test_windows.py
 
 test-desktop: test-dialogs
-	$(DESKTOP)/bin/python -m pytest tests/examples tests/integration/test_loop_kinds.py
-	@$(DESKTOP)/bin/python -m tests.bench.window
+	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_loop_kinds.py
+	@$(DESKTOP)/bin/python -m benchmarks.window
 
 test-frozen: desktop-tools
-	$(DESKTOP)/bin/python -m pytest tests/frozen
+	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
 
 .PHONY: etcd test-triad
 
@@ -407,19 +407,19 @@ etcd:
 
 # These tests mostly wait for leases. EPISODES=200 adds chaos episodes, SEED=7 selects others.
 test-triad: $(READY) etcd
-	$(BIN)/python -m pytest -n 2 --dist loadfile tests/triad
-	@$(if $(EPISODES),$(BIN)/python -m tests.triad.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
+	$(BIN)/python -m pytest -n 2 --dist loadfile tests/system/etcd
+	@$(if $(EPISODES),$(BIN)/python -m tests.system.etcd.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
 
 .PHONY: test-restart test-proxies test-windows test-windows-system
 
 # HISTORIES=50 SEED=100 adds so many histories. Without --real, the command uses a virtual clock.
 test-restart: $(READY)
-	$(BIN)/python -m pytest -n 2 tests/oracle/test_real_servers.py
-	$(if $(HISTORIES),$(BIN)/python -m tests.oracle --real --histories $(HISTORIES) $(SEED:%=--seed %))
+	$(BIN)/python -m pytest -n 2 tests/system/chaos/test_recovery.py
+	$(if $(HISTORIES),$(BIN)/python -m tests.simulation.recovery --real --histories $(HISTORIES) $(SEED:%=--seed %))
 
 test-proxies: $(READY)
 	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'
-	REQUIRE_PROXIES=1 PATH="$(CURDIR)/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/proxies
+	REQUIRE_PROXIES=1 PATH="$(CURDIR)/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/system/proxies
 
 TESTS ?= tests
 
@@ -429,18 +429,18 @@ test-windows:
 	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
 
 # The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
-SYSTEM_TESTS := tests/palclient/platforms tests/palclient/redirect tests/palclient/test_config.py \
-    tests/palclient/test_atomic_write.py \
-    tests/integration/platforms tests/integration/test_transport.py \
+SYSTEM_TESTS := tests/unit/palclient/platforms tests/unit/palclient/redirect tests/unit/palclient/test_config.py \
+    tests/unit/palclient/test_atomic_write.py \
+    tests/integration/platforms tests/integration/transport/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
-    tests/examples/test_services.py
+    tests/project/examples/test_services.py
 
 test-windows-system: TESTS = $(SYSTEM_TESTS)
 test-windows-system: test-windows
 
 # Needs ip and nft, which test-hosts installs.
 test-refusals: $(READY)
-	$(PARALLEL) -p tests.slow_refusals -m 'not slow' $(TESTS)
+	$(PARALLEL) -p tests.support.plugins.slow_refusals -m 'not slow' $(TESTS)
 
 POWERSHELL := $(CURDIR)/build/powershell
 
@@ -451,7 +451,7 @@ test-powershell: $(READY)
 	    micromamba create -q -y -p '$(POWERSHELL)' --override-channels -c conda-forge 'powershell>=7' \
 	    || { echo 'Install PowerShell 7, or micromamba, which fetches it.' >&2; exit 1; }
 	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
-	    tests/docs/test_windows_page.py tests/palclient/cli/test_completion.py
+	    tests/project/docs/test_windows_page.py tests/unit/palclient/cli/test_completion.py
 
 # Creates network namespaces, and removes them. SEED=7 selects other faults.
 HOST_TOOLS := iproute2 nftables conntrack
@@ -460,7 +460,7 @@ test-hosts: $(READY) etcd
 	@# Where they are missing, and cannot be installed so, the tests are skipped, and say why.
 	@type ip nft conntrack >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
 	    ! command -v apt-get >/dev/null || apt-get install -qq -y $(HOST_TOOLS) || true
-	$(BIN)/python -m pytest tests/hosts
+	$(BIN)/python -m pytest tests/system/hosts
 
 # The pages of docs as a site. -W: a warning, such as a broken link, is an error.
 DOCS := $(VENV)-docs
@@ -493,7 +493,7 @@ test-engines:
 	@$(MAKE) -s --no-print-directory VENV=$(ENGINES) REQUIREMENTS=requirements/engines.txt venv || \
 	    { echo 'The packages of requirements/engines.txt could not be installed, so no engine was' \
 	        'tested. They need a package index, which pip must reach.' >&2; exit 1; }
-	$(ENGINES)/bin/python -m pytest tests/engines $(if $(CI),-m 'not slow')
+	$(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')
 
 PAGE := $(VENV)-page
 
@@ -508,7 +508,7 @@ test-page: $(PAGE)/.ready etcd
 	    command -v chrome >/dev/null || \
 	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends chromium; } || \
 	    { echo 'Install Chromium or Chrome, and put it on the PATH.' >&2; exit 1; }
-	$(PAGE)/bin/python -m pytest tests/page
+	$(PAGE)/bin/python -m pytest tests/system/browser
 
 clean:
 	rm -rf $(VENV) $(VENV)-* build dist palclient-redirect.pyz

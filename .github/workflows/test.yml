@@ -73,7 +73,7 @@ jobs:
           python -m tools.bundle
       - run: python -m pip install --require-hashes -r requirements/dev.txt
       - run: python -m pip install --no-deps --no-build-isolation --editable .
-      - run: python -m pytest tests/bundle/test_bundle.py
+      - run: python -m pytest tests/system/packaging/bundle/test_bundle.py
         env:
           TEST_BUNDLE: "1"
       - uses: actions/upload-artifact@v7

@@ -1,4 +1,4 @@
-# The calls of protocol.md. Not generated; tests/docs/test_openapi.py checks client and server
+# The calls of protocol.md. Not generated; tests/project/docs/test_openapi.py checks client and server
 # against it. No reply narrows the values of an enum, because the generator openapi-python-client
 # 0.29.1 would leave such a reply out.
 openapi: 3.1.0

@@ -47,8 +47,9 @@ class LeaseOrigin(Protocol):
 class LeaseRecord:
     """The client's state of one lease: its grant, its deadlines, and how to get its seats back.
 
-    Only ``LeaseTable`` changes a record, under its lock; tests/test_architecture.py checks that.
-    The exceptions are ``touched_at`` and ``busy``, which the application's ``Lease`` object sets.
+    Only ``LeaseTable`` changes a record, under its lock; tests/project/test_architecture.py checks
+    that. The exceptions are ``touched_at`` and ``busy``, which the application's ``Lease`` object
+    sets.
 
     Attributes:
         id: The id by which the application knows the lease; it never changes. Servers know the

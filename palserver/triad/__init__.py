@@ -38,7 +38,7 @@ Why two masters cannot both grant a seat:
 
 The waits need no clocks that agree, only clocks that run at most 2 % too fast or too slow.
 docs/explanation/high-availability.md lists the cases in which use can still exceed the license.
-tests/proof/real_triad runs this code under faults, also with single safeguards removed.
+tests/simulation/etcd_triad runs this code under faults, also with single safeguards removed.
 
 Where to change what:
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.systems import IS_WINE
+from tests.support.systems import IS_WINE
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).with_name("programs")
@@ -125,3 +125,9 @@ def home(folder):
     """The variables that move the user's state and configuration into ``folder``."""
     names = "HOME XDG_STATE_HOME XDG_CONFIG_HOME LOCALAPPDATA WIN_PD_OVERRIDE_LOCAL_APPDATA"
     return dict.fromkeys(names.split(), str(folder))
+
+
+FAULTS = (
+    "Blackhole,ClockRate,Cut,DiskFull,DoubleCount,Drip,DropSyn,Expire,FailAt,Fill,Garbage,"
+    "LoseReply,Overloaded,Partition,Refuse,Slow,StaleMaster,WrongVersion"
+)

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.children import wait_until
 from tests.compat.releases import PROGRAMS
-from tests.console import PASSWORD
-from tests.servers import new_id
-from tests.triad.members import ETCD, HOST, Cluster, encoded
-from tests.triad.servers import LIMIT_S, Server, Triad
+from tests.support.console import PASSWORD
+from tests.support.etcd.cluster import ETCD, HOST, Cluster, encoded
+from tests.support.etcd.triad import LIMIT_S, Server, Triad
+from tests.support.processes import wait_until
+from tests.support.servers import new_id
 
 PROGRAM = [PROGRAMS / "server.py"]
 FEATURES = {"F": "permanent 4 BORROW=720", "G": "31-dec-2099 1"}

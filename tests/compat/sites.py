@@ -1,7 +1,7 @@
 """The site that ``programs/store_site.py`` stores, and that the tests open again."""
 
 from palclient.licenses.file.signing import new_key
-from tests.licenses import signed
+from tests.support.licenses import signed
 
 TERMS = "permanent 4 BORROW=720 DUP_GROUP=U"
 """Of its only feature, F."""

@@ -8,13 +8,16 @@ from pathlib import Path
 import griffe
 import pytest
 
-from tests.compat.releases import DESKTOP_RELEASES, RELEASES, TODAY, Source, released
-from tests.systems import IS_WINDOWS
-
-FAULTS = (
-    "Blackhole,ClockRate,Cut,DiskFull,DoubleCount,Drip,DropSyn,Expire,FailAt,Fill,Garbage,"
-    "LoseReply,Overloaded,Partition,Refuse,Slow,StaleMaster,WrongVersion"
+from tests.compat.releases import (
+    DESKTOP_RELEASES,
+    FAULTS,
+    RELEASES,
+    TODAY,
+    Source,
+    released,
 )
+from tests.support.systems import IS_WINDOWS
+
 PUBLIC = (
     "palclient",
     "palclient.issuing",

@@ -7,7 +7,7 @@ import pytest
 from palclient.licenses.file.signing import new_key, write_key
 from palclient.licenses.file.templates import sign_license
 from tests.compat.releases import RELEASES, released
-from tests.servers import PalServer
+from tests.support.servers import PalServer
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -11,7 +11,6 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from palserver.history.denials import UNLICENSED
-from tests.children import wait_until
 from tests.compat.releases import (
     COMPARED_RELEASES,
     DESKTOP_RELEASES,
@@ -32,8 +31,9 @@ from tests.compat.servers import (
     read_keys,
     set_password,
 )
-from tests.console import Visitor
-from tests.servers import new_id
+from tests.support.console import Visitor
+from tests.support.processes import wait_until
+from tests.support.servers import new_id
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -1,18 +1,13 @@
 """What palserver stored in a release opens whole. ``programs/store_server.py`` wrote it."""
 
 import json
-import re
-import shlex
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
-import time
 
 import pytest
 
-from tests.children import wait_until
 from tests.compat.releases import (
     DESKTOP_RELEASES,
     KEY_RELEASES,
@@ -30,11 +25,17 @@ from tests.compat.servers import (
     new_triad,
     write_keys,
 )
-from tests.console import Visitor
-from tests.servers import DAY_S
-from tests.systems import needs_linux
-from tests.triad.servers import LIMIT_S, assert_kept
-from tests.triad.test_with_etcd import OwnTriad, wait_until_whole
+from tests.compat.stored_state import (
+    command_of,
+    read_facts,
+    read_keys_for,
+)
+from tests.support.console import Visitor
+from tests.support.etcd.embedded import OwnTriad, wait_until_whole
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes import wait_until
+from tests.support.servers import DAY_S
+from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -43,12 +44,6 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 def stored(request):
     """The folder with the files of a release."""
     return STORED / request.param / "server"
-
-
-def read_facts(path):
-    """Return them, and the offset of a clock that shows a minute after they were written."""
-    facts = json.loads(path.read_text())
-    return facts, facts["wall_s"] + 60 - time.time()
 
 
 def is_within(old, new):
@@ -155,14 +150,6 @@ def test_a_server_of_0_3_0_counts_a_shared_seat_that_has_become_a_loan(tmp_path)
             assert server.take(user="bob", feature=feature).status == 201
 
 
-def read_keys_for(triad, path):
-    """Return the stored keys of etcd, as if the release had had the ports of this triad."""
-    text = path.read_text()
-    servers = json.loads(json.loads(text)["table/meta"])["servers"]
-    names = dict(zip(servers, triad.servername.split(","), strict=True))
-    return json.loads(re.sub(r"\d+@[\d.]+", lambda found: names[found[0]], text))
-
-
 @pytest.mark.parametrize("kept", ["etcd", "triad.db"])
 def test_a_triad_continues_with_its_seats_and_queue(stored, kept, tmp_path):
     """Either of the two has the whole table."""
@@ -199,12 +186,6 @@ def test_the_folder_of_a_member_of_etcd_is_used_again(commit, tmp_path):
                 copy.unlink()
         triad.start()
         assert_kept(triad, grant)
-
-
-def command_of(unit, name):
-    """Return a command of a systemd unit."""
-    (line,) = [line for line in unit.splitlines() if line.startswith(f"{name}=")]
-    return [word.replace("PYTHON", sys.executable) for word in shlex.split(line.partition("=")[2])]
 
 
 @needs_linux("systemd")

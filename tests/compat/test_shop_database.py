@@ -9,9 +9,9 @@ import pytest
 
 from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
-from tests.compat.insides import set_publishers_clock
+from tests.compat.internals import set_publishers_clock
 from tests.compat.releases import KEY_RELEASES, STORED, examples
-from tests.servers import DAY_S
+from tests.support.servers import DAY_S
 
 A, B, C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 

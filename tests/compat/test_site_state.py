@@ -6,8 +6,7 @@ import shutil
 import pytest
 
 import palclient
-from tests.children import wait_until
-from tests.compat.insides import be_borrower, set_clock
+from tests.compat.internals import be_borrower, set_clock
 from tests.compat.releases import SITE_RELEASES, STORED, TODAY, home
 from tests.compat.servers import (
     Single,
@@ -18,11 +17,12 @@ from tests.compat.servers import (
     write_keys,
 )
 from tests.compat.sites import OPTIONS, TERMS, sign_anew, use_by_group
-from tests.compat.test_server_state import command_of, read_facts, read_keys_for
-from tests.console import Visitor
-from tests.servers import DAY_S
-from tests.systems import needs_linux
-from tests.triad.servers import LIMIT_S
+from tests.compat.stored_state import command_of, read_facts, read_keys_for
+from tests.support.console import Visitor
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes import wait_until
+from tests.support.servers import DAY_S
+from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 

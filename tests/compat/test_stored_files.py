@@ -9,9 +9,9 @@ import pytest
 import palclient
 from palclient.cli import main
 from palclient.platforms import registry
-from tests.compat.insides import be_borrower, set_clock
+from tests.compat.internals import be_borrower, set_clock
 from tests.compat.releases import RELEASES, STORED, home, released
-from tests.palclient.cli.test_redirect_registry import StandIn
+from tests.support.fake_registry import StandIn
 
 ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
 

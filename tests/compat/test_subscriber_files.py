@@ -12,12 +12,12 @@ import palclient
 from palclient.dialog.states import Acquisition
 from palclient.issuing import Feature, PublisherKey, issue_license
 from palclient.licensefile import read_license_file
-from tests.children import wait_until
-from tests.compat.insides import set_clock, set_publishers_clock
+from tests.compat.internals import set_clock, set_publishers_clock
 from tests.compat.releases import KEY_RELEASES, STORED, home, released
-from tests.compat.test_user_files import be_computer
-from tests.servers import DAY_S
-from tests.systems import needs_linux
+from tests.compat.stored_state import be_computer
+from tests.support.processes import wait_until
+from tests.support.servers import DAY_S
+from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
 

@@ -11,10 +11,13 @@ import pytest
 import palclient
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
-from tests.compat.insides import find, replace, set_clock
+from tests.compat.internals import find, set_clock
 from tests.compat.releases import DESKTOP_RELEASES, SITE_RELEASES, STORED, TODAY, home, released
-from tests.licenses import signed
-from tests.servers import DAY_S
+from tests.compat.stored_state import (
+    be_computer,
+)
+from tests.support.licenses import signed
+from tests.support.servers import DAY_S
 
 since_0_4_0 = pytest.mark.parametrize("facts", SITE_RELEASES, indirect=True)
 
@@ -84,13 +87,6 @@ def test_a_reminder_is_not_repeated_within_a_day(facts, monkeypatch):
     for days, is_due in ((0.5, False), (1.5, True)):
         set_clock(monkeypatch, facts["wall_s"] + days * DAY_S)
         assert find("claim_reminder")("Sketch") == is_due
-
-
-def be_computer(monkeypatch, computer):
-    """Have the UUID and the machine id of a computer, and no network adapter."""
-    replace(monkeypatch, "read_firmware_uuid", lambda: computer["uuid"])
-    replace(monkeypatch, "read_machine_id", lambda: computer["machine_id"])
-    replace(monkeypatch, "machine_ids", tuple)
 
 
 @since_0_4_0

@@ -17,8 +17,8 @@ places, nor used by two programs that may not share it:
 6. A program that is killed leaves its files unlocked. The next checkout of the feature finishes
    the change that these files record (`changes.settle_flow`).
 
-docs/explanation/high-availability.md has these rules as B1 to B9. tests/property/test_passages.py
-runs this code with lost answers and killed programs.
+docs/explanation/high-availability.md has these rules as B1 to B9.
+tests/simulation/borrowing/test_histories.py runs this code with lost answers and killed programs.
 
 Where to change what:
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from tests.compat.releases import STORED, released
 from tests.compat.servers import attempt, install
-from tests.triad.keyed import KeyTriad
-from tests.triad.members import ETCD
-from tests.triad.test_with_etcd import wait_until_whole
+from tests.support.etcd.cluster import ETCD
+from tests.support.etcd.embedded import wait_until_whole
+from tests.support.etcd.keyed_triad import KeyTriad
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "keyed"
 

@@ -24,11 +24,11 @@ from fakeserver import Control, FakeTriad, FakeTriadError
 from fakeserver.faults.catalog import FAULTS
 from palclient import cli
 from palclient.cli.triad import help_text, parse_command
-from tests.children import BRISK_S
-from tests.integration import probing
-from tests.integration.probing import LIMIT_S, wait_for
-from tests.ports import free_ports
-from tests.windows_events import ask_to_end
+from tests.support import probing
+from tests.support.ports import free_ports
+from tests.support.probing import LIMIT_S, wait_for
+from tests.support.processes import BRISK_S
+from tests.support.windows_events import ask_to_end
 
 pytestmark = pytest.mark.real
 

@@ -32,8 +32,8 @@ from fakeserver.backends.subprocess_node import SubprocessNode
 from fakeserver.http.ports import Port
 from fakeserver.model.config import Settings
 from fakeserver.model.timing import default_ttl_s
-from tests.children import wait_until
-from tests.privileges import as_nobody
+from tests.support.privileges import as_nobody
+from tests.support.processes import wait_until
 
 if shared_fork_server() is None:
     pytest.skip("needs fork and pidfd of Linux 5.3", allow_module_level=True)

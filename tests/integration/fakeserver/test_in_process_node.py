@@ -20,15 +20,14 @@ from fakeserver.http.ports import bound
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.platforms.loops import new_server_loop
-from tests.children import BRISK_S, STEADY_S
-from tests.integration.fakeserver.test_triad import (
+from tests.support.event_loops import run_on
+from tests.support.fake_requests import (
     LIMIT_S,
     in_use,
     refuses_connections,
     take_seat,
-    wait_until,
 )
-from tests.loops import run_on
+from tests.support.processes import BRISK_S, STEADY_S, wait_until
 
 pytestmark = pytest.mark.real
 

@@ -19,8 +19,8 @@ from palclient.core.identity import compare_configuration
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.templates import sign_license
-from tests.children import BRISK_S, LIMIT_S, STEADY_S, wait_until
-from tests.integration.fakeserver.test_triad import ASKED, ask
+from tests.support.fake_requests import ASKED, ask
+from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, wait_until
 
 pytestmark = pytest.mark.real
 

@@ -52,8 +52,8 @@ from palserver.model.requests import ClientCall, Renew, Status, Usage
 from palserver.model.roles import Role
 from palserver.model.seats import SeatRecord, Version
 from palserver.wire import codec
-from tests.hostile import LINGER
-from tests.systems import needs_posix
+from tests.support.faulty_servers import LINGER
+from tests.support.systems import needs_posix
 
 LIMIT_S = 45.0
 ID = "5f0c3a52-5b1e-4f8e-9a35-1f2f7f6e0001"

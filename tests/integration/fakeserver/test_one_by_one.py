@@ -13,8 +13,8 @@ import trustme
 
 from fakeserver.__main__ import main
 from palclient import Client, cli
-from tests.children import BRISK_S, Child, wait_until
-from tests.ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.processes import BRISK_S, Child, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 

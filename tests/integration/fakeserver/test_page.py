@@ -1,6 +1,6 @@
 """Test what the page of a fake triad is made from: the HTML file, the events, the holders.
 
-``tests/page`` opens it in a browser. Specification: docs/reference/control.md.
+``tests/system/browser`` opens it in a browser. Specification: docs/reference/control.md.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from fakeserver.page.updates import STREAMS_LIMIT, UNSENT_LIMIT, Stream
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
-from tests.children import BRISK_S
-from tests.integration import probing
-from tests.integration.probing import LIMIT_S, wait_for
-from tests.integration.probing import ask_control as ask
+from tests.support import probing
+from tests.support.probing import LIMIT_S, wait_for
+from tests.support.probing import ask_control as ask
+from tests.support.processes import BRISK_S
 
 pytestmark = pytest.mark.real
 

@@ -15,7 +15,7 @@ from fakeserver.http.guard import PEER_LIMIT_BYTES
 from fakeserver.http.peer_client import HANDSHAKE_LIMIT_S, HEAD_LIMIT_BYTES, Link
 from fakeserver.http.ports import bound
 from fakeserver.http.resolver import PeerResolver
-from tests.loops import run_on
+from tests.support.event_loops import run_on
 
 LIMIT_S = 45.0
 SHORT_S = 0.3

@@ -22,9 +22,9 @@ import pytest
 from fakeserver import FakeTriad, pytest_plugin
 from fakeserver.pytest_plugin import CACHE_LIMIT, TriadCache, settings_of
 from palclient import Client
-from tests.children import own_temporary_folder
 from tests.compat.releases import home
-from tests.integration.fakeserver.test_triad import in_use, take_seat
+from tests.support.fake_requests import in_use, take_seat
+from tests.support.processes import own_temporary_folder
 
 pytestmark = pytest.mark.long
 

@@ -7,8 +7,6 @@ No test sleeps; each waits for a condition with a deadline.
 
 from __future__ import annotations
 
-import http.client
-import json
 import os
 import socket
 import subprocess
@@ -26,42 +24,21 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError, NotServing
 from fakeserver.backends import launcher, subprocess_node
 from fakeserver.model.events import SaveBallot
 from fakeserver.runtime.storage import Storage
-from tests.children import BRISK_S, STEADY_S, wait_until
-from tests.systems import needs_posix
-from tests.windows_events import ask_to_end, is_running
+from tests.support.fake_requests import (
+    ASKED,
+    LIMIT_S,
+    ask,
+    in_use,
+    refuses_connections,
+    take_seat,
+)
+from tests.support.processes import BRISK_S, STEADY_S, wait_until
+from tests.support.systems import needs_posix
+from tests.support.windows_events import ask_to_end, is_running
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
 ROOT = Path(__file__).resolve().parents[3]
-LIMIT_S = 45.0
-HOLDER = {"user": "ann", "host": "pc7", "display": ":0", "pid": 4711, "app": "risk"}
-ASKED = {"feature": "X", "version": "0", "count": 1, "holder": HOLDER, "nonce": "n"}
-
-
-def ask(
-    node: FakeNode, method: str, path: str, body: object = None, **headers: str
-) -> tuple[int, dict[str, Any]]:
-    """Send one request to a node and return the reply."""
-    connection = http.client.HTTPConnection(node.host, node.port, timeout=LIMIT_S)
-    try:
-        connection.request(
-            method, path, body=None if body is None else json.dumps(body), headers=headers
-        )
-        reply = connection.getresponse()
-        return reply.status, json.loads(reply.read())
-    finally:
-        connection.close()
-
-
-def take_seat(node: FakeNode, name: str, *, after_term: int = 0) -> tuple[int, dict[str, Any]]:
-    """Check out one seat of X as ``name``, parked until a master's term is above ``after_term``."""
-    return ask(
-        node,
-        "PUT",
-        f"/v1/checkouts/{name}",
-        ASKED,
-        **{"Prefer": "wait=10", "After-Term": str(after_term)},
-    )
 
 
 def take_seat_somewhere(triad: FakeTriad, name: str) -> tuple[int, dict[str, Any]]:
@@ -71,12 +48,6 @@ def take_seat_somewhere(triad: FakeTriad, name: str) -> tuple[int, dict[str, Any
         if status not in {421, 503}:
             break
     return status, body
-
-
-def in_use(triad: FakeTriad) -> int:
-    """Return the number of seats of X in use, as reported by the master."""
-    (pool,) = triad.usage()["features"]
-    return int(pool["in_use"])
 
 
 def is_alive(pid: int) -> bool:
@@ -90,15 +61,6 @@ def is_alive(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
-
-
-def refuses_connections(node: FakeNode) -> bool:
-    """Return whether the node's port refuses connections."""
-    try:
-        socket.create_connection((node.host, node.port), timeout=LIMIT_S).close()
-    except ConnectionRefusedError:
-        return True
-    return False
 
 
 @pytest.fixture(scope="module")

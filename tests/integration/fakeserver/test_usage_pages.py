@@ -13,8 +13,8 @@ from fakeserver.page.snapshot import holders
 from palclient import Client
 from palclient.cli import main
 from palserver.licensing.usage_report import PAGE_LIMIT
-from tests.children import STEADY_S
-from tests.integration.fakeserver.test_triad import ASKED, ask
+from tests.support.fake_requests import ASKED, ask
+from tests.support.processes import STEADY_S
 
 pytestmark = pytest.mark.real
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.servers import PalServer
+from tests.support.servers import PalServer
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from palserver.site.server_memory import Line, ServerMemory, write_memory
 from palserver.triad import absent_servers
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster
-from tests.servers import HOST, PalServer
+from tests.support.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):

@@ -6,32 +6,21 @@ from contextlib import ExitStack, closing
 from urllib.parse import urlencode
 
 import pytest
-import trustme
 
 from palclient import Client, PalError
-from tests.children import LIMIT_S, wait_until
-from tests.console import PASSWORD, Visitor, set_password
-from tests.servers import HOST
+from tests.support.console import PASSWORD, Visitor, set_password
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.server_tls import (
+    wait_for_renewal,
+    write_certificate,
+)
+from tests.support.servers import HOST
 
 pytestmark = pytest.mark.real
 
 
-def write_certificate(folder):
-    """Return the flags of a server with TLS, and the file of its authority."""
-    authority, pem, ca_file = trustme.CA(), folder / "tls.pem", folder / "ca.pem"
-    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
-    authority.cert_pem.write_to_path(ca_file)
-    return ["--tls-cert", pem], ca_file
-
-
 def warning(server, kind="plain"):
     return " ".join(each["text"] for each in server.status()["warnings"] if each["kind"] == kind)
-
-
-def wait_for_renewal(client):
-    """Wait until the client has renewed its lease once more."""
-    before = client.counters.renewals
-    wait_until(lambda: client.counters.renewals > before, "a renewal", 90)
 
 
 @pytest.mark.long

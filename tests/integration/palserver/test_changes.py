@@ -19,10 +19,10 @@ from palclient.licenses.file.signing import read_key
 from palserver.cli import main
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
-from tests.children import LIMIT_S, wait_until
-from tests.privileges import NOBODY, open_folder
-from tests.servers import HOST, PalServer
-from tests.systems import needs_linux
+from tests.support.privileges import NOBODY, open_folder
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import HOST, PalServer
+from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
 
 pytestmark = [pytest.mark.real, needs_linux("systemd, and setresuid")]

@@ -1,4 +1,4 @@
-"""What the console shows and does, as far as that needs no browser. See also tests/page."""
+"""What the console shows and does, without a browser. See also tests/system/browser."""
 
 import asyncio
 import csv
@@ -10,8 +10,8 @@ import pytest
 
 from palclient import cli
 from palserver.web import app
-from tests.console import Visitor, hidden, set_password, words
-from tests.servers import DAY_S, new_id
+from tests.support.console import Visitor, hidden, set_password, words
+from tests.support.servers import DAY_S, new_id
 
 pytestmark = pytest.mark.real
 

@@ -9,9 +9,9 @@ from contextlib import closing
 import pytest
 
 from palclient import Client
-from tests.children import wait_until
-from tests.servers import DAY_S, new_id
-from tests.systems import needs_linux
+from tests.support.processes import wait_until
+from tests.support.servers import DAY_S, new_id
+from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
 

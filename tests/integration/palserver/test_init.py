@@ -16,10 +16,10 @@ from palserver.install import account, systemd
 from palserver.site import machine
 from palserver.site.loaded_files import read_files, with_defaults
 from palserver.site.settings import Settings
-from tests.children import LIMIT_S
-from tests.privileges import open_folder
-from tests.servers import HOST
-from tests.systems import needs_posix
+from tests.support.privileges import open_folder
+from tests.support.processes import LIMIT_S
+from tests.support.servers import HOST
+from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real
 

@@ -9,9 +9,9 @@ import pytest
 from palserver.process import Server
 from palserver.site import late_addresses, machine
 from palserver.site.settings import Settings
-from tests.children import LIMIT_S, wait_until
-from tests.servers import HOST, Wire
-from tests.triad.members import free_port
+from tests.support.etcd.cluster import free_port
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import HOST, Wire
 
 pytestmark = pytest.mark.real
 

@@ -7,8 +7,8 @@ from itertools import islice
 
 import pytest
 
-from tests.bench import load
-from tests.children import wait_until
+from benchmarks import load
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.real
 

@@ -13,9 +13,9 @@ from starlette.requests import Request
 
 from palserver import clock
 from palserver.console.login import DIRECT, Throttle, is_direct
-from tests.children import LIMIT_S
-from tests.console import PASSWORD, Visitor, hidden, set_password, words
-from tests.servers import HOST
+from tests.support.console import PASSWORD, Visitor, hidden, set_password, words
+from tests.support.processes import LIMIT_S
+from tests.support.servers import HOST
 
 pytestmark = pytest.mark.real
 

@@ -13,11 +13,11 @@ from itertools import islice
 import pytest
 import trustme
 
+from benchmarks import load, sites
 from palclient import Client, PalError
-from tests.bench import load, sites
-from tests.children import LIMIT_S, wait_until
-from tests.servers import HOST, new_id
-from tests.systems import needs_linux
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import HOST, new_id
+from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
 

@@ -22,9 +22,9 @@ from palserver.process import Server
 from palserver.site import machine
 from palserver.site.settings import Settings
 from palserver.state import state_folder
-from tests.children import LIMIT_S
-from tests.servers import HOST, PalServer, palserver
-from tests.systems import is_private, needs_linux, needs_posix
+from tests.support.processes import LIMIT_S
+from tests.support.servers import HOST, PalServer, palserver
+from tests.support.systems import is_private, needs_linux, needs_posix
 
 pytestmark = pytest.mark.real
 

@@ -8,10 +8,10 @@ from contextlib import closing
 import pytest
 
 from palclient import Client
-from tests.children import LIMIT_S, wait_until
-from tests.proof.kills import kill_under_load
-from tests.servers import new_id
-from tests.systems import needs_linux
+from tests.support.crash_loop import kill_under_load
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import new_id
+from tests.support.systems import needs_linux
 
 pytestmark = pytest.mark.real
 

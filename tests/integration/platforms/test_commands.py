@@ -13,9 +13,9 @@ import pytest
 from palclient.cli.exec import ChildProcess
 from palclient.platforms.processes import ProcessTree, end_tree
 from palclient.platforms.windows.commands import quote_for_batch
-from tests.children import LIMIT_S, Child, clean_environment, wait_until
-from tests.systems import IS_WINDOWS, needs_posix, windows_only, wine_gap
-from tests.windows_events import CTRL_C, send_console_event
+from tests.support.processes import LIMIT_S, Child, clean_environment, wait_until
+from tests.support.systems import IS_WINDOWS, needs_posix, windows_only, wine_gap
+from tests.support.windows_events import CTRL_C, send_console_event
 
 pytestmark = pytest.mark.real
 

@@ -7,7 +7,7 @@ import pytest
 from palclient.errors import ConfigError
 from palserver.state import state_folder
 from palserver.state.state_folder import claim_folder
-from tests.systems import windows_only
+from tests.support.systems import windows_only
 
 pytestmark = windows_only
 

@@ -9,16 +9,17 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client
-from tests.children import LIMIT_S, clean_environment, wait_until
-from tests.hostile import LINGER
-from tests.ports import free_ports
-from tests.systems import windows_only
+from tests.support.faulty_servers import LINGER
+from tests.support.ports import free_ports
+from tests.support.processes import LIMIT_S, clean_environment, wait_until
+from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
 
 FREEZE_AND_DIE = """
-import os, fakeserver, tests.ports
-with fakeserver.FakeTriad({"X": 1}, heartbeat_s=1, ports=tests.ports.free_ports(3)) as triad:
+import os, fakeserver
+from tests.support.ports import free_ports
+with fakeserver.FakeTriad({"X": 1}, heartbeat_s=1, ports=free_ports(3)) as triad:
     triad.wait_until_serving(45)
     triad.primary.pause()
     print(triad.wait_for_master(45) is triad.secondary, triad.primary.port, flush=True)

@@ -7,11 +7,11 @@ import struct
 import pytest
 
 from palserver.state import admin_channel
-from tests.children import LIMIT_S
-from tests.hostile import LINGER
-from tests.servers import HOST, PalServer
-from tests.systems import is_private, windows_only
-from tests.windows_events import CTRL_BREAK, CTRL_C, send_console_event
+from tests.support.faulty_servers import LINGER
+from tests.support.processes import LIMIT_S
+from tests.support.servers import HOST, PalServer
+from tests.support.systems import is_private, windows_only
+from tests.support.windows_events import CTRL_BREAK, CTRL_C, send_console_event
 
 pytestmark = pytest.mark.real
 

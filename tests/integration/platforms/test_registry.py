@@ -10,9 +10,9 @@ import pytest
 
 from palclient.cli import main
 from palclient.diagnosis.doctor import doctor
-from tests.children import LIMIT_S
 from tests.compat.releases import home
-from tests.systems import windows_only
+from tests.support.processes import LIMIT_S
+from tests.support.systems import windows_only
 from tools import pyz
 
 pytestmark = [pytest.mark.real, windows_only]

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import palclient
-from tests.children import LIMIT_S, wait_until
 from tests.compat.releases import ROOT
-from tests.servers import HOST, PalServer, new_id
-from tests.systems import windows_only
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import HOST, PalServer, new_id
+from tests.support.systems import windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
 

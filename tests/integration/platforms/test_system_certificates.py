@@ -6,8 +6,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, PalError
-from tests.children import LIMIT_S, wait_until
-from tests.systems import windows_only, wine_gap
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.systems import windows_only, wine_gap
 
 pytestmark = windows_only
 

@@ -1,0 +1,276 @@
+"""A campus loses its server: count the leases that end before their desktops are back. Linux only.
+
+The model has a share of 15,000 desktops, and gives each server that share of a core, so that the
+load generator has CPU time to spare. The certificate has an RSA key, and all answers are signed.
+A desktop of the model has an address and a connection of its own, and keeps the times of palclient.
+Real clients of today and of the releases run among them. Each episode takes about eleven minutes.
+
+``python -m benchmarks.outage EPISODE [SHARE]`` runs one episode.
+"""
+
+import asyncio
+import json
+import random
+import re
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from math import inf
+from pathlib import Path
+from statistics import median
+from unittest.mock import patch
+
+import trustme
+
+from benchmarks import load
+from benchmarks.pairs import ROOT, Figure
+from benchmarks.sites import OWN_SESSION, Running, Site
+from palclient.core.lease_timing import attempt_s, renewal_due_at, valid_until
+from palclient.core.protocol import MAX_PARK_S
+from palclient.core.retry import RetryPolicy
+from palserver.web.listener import raise_descriptor_limit
+from tests.compat.releases import TODAY, released
+from tests.support.etcd import cluster as members
+from tests.support.etcd.cluster import Cluster
+from tests.support.etcd.triad import Triad
+from tests.support.servers import HOST, PalServer
+
+CAMPUS = 15_000
+SHARE = 0.25
+REAL_CLIENTS = 20
+RELEASES = ("3c9e8fe3", "4e4238f4")
+
+ARRIVAL_S = 400.0
+"""In this time all desktops take their seats. A share of a slow core cannot serve them sooner."""
+
+SETTLING_S = 200.0
+"""The longest wait until all leases have been renewed with the same ttl."""
+
+DOWN_S = 5.0
+"""From the end of a single server to its next start."""
+
+RETURN_LIMIT_S = 900.0
+
+RECONNECTING = 100
+"""The desktops whose new connections are timed in each round of `reconnections`."""
+
+
+def outages(_rounds):
+    """Run each episode once."""
+    return [figure for name in EPISODES for figure in episode(name, SHARE)]
+
+
+def reconnections(rounds):
+    """Return the server's CPU time for a desktop that connects again and renews its lease."""
+    with tempfile.TemporaryDirectory() as folder, PalServer(Path(folder)) as server:
+        site = Site(Path(folder), has_tls=True, key_type=trustme.KeyType.RSA)
+        site.write_license([server], server.vendor)
+        running = Running(site, server.servername, server.start(*site.flags, is_quiet=True))
+        ids = running.fill(RECONNECTING)
+        costs_s = []
+        for _ in range(rounds):
+            before_s = running.cpu_s()
+            renewals = [iter([load.renewal_request([each], site.fields)]) for each in ids]
+            for _ in load.answers(server.port, renewals, site.trust):
+                pass
+            costs_s.append((running.cpu_s() - before_s) / RECONNECTING)
+    what = "CPU for a new TLS connection (RSA) and its renewal"
+    return [Figure(what=what, ours=round(median(costs_s) * 1000, 1), unit="ms")]
+
+
+def episode(name, share):
+    """Return the figures of an episode."""
+    raise_descriptor_limit()
+    servers, flags, goal = EPISODES[name]
+    size = round(CAMPUS * share)
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        site = Site(Path(folder), has_tls=True, key_type=trustme.KeyType.RSA)
+        ports, fail = servers(stack, Path(folder), site, [*site.flags, *flags], share)
+        sources = {"today": TODAY} | {each: released(each) for each in RELEASES}
+        real = {key: _start_real(stack, each, site, ports) for key, each in sources.items()}
+        desktops = [Desktop(number, ports[:2], site.fields) for number in range(size)]
+        ttl_s = asyncio.run(_play(desktops, real.values(), fail))
+        lost = {key: int(process.stdout.readline()) for key, process in real.items()}
+    left_s = min(each.least_left_s for each in desktops)
+    return [
+        Figure(what=f"{name}, {size:,} desktops on {share:g} cores: ttl", ours=ttl_s, unit="s"),
+        Figure(what="  leases lost", ours=sum(each.is_lost for each in desktops), goal=goal),
+        Figure(what="  least time left of a lease", ours=round(left_s), unit="s"),
+        *(
+            Figure(what=f"  lost of {REAL_CLIENTS} real clients, {key}", ours=number, goal=goal)
+            for key, number in lost.items()
+        ),
+    ]
+
+
+async def _play(desktops, real, fail):
+    """Let the desktops arrive, lose their server and come back. Return their shortest ttl."""
+    pause_s = ARRIVAL_S / len(desktops)
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(each.run(n * pause_s)) for n, each in enumerate(desktops)]
+        await _until(lambda: all(each.ttl_s for each in desktops), 3 * ARRIVAL_S)
+        for process in real:
+            assert await asyncio.to_thread(process.stdout.readline) == "ready\n"
+        with suppress(TimeoutError):
+            await _until(lambda: len({each.ttl_s for each in desktops}) == 1, SETTLING_S)
+        ttl_s = min(each.ttl_s for each in desktops)
+        await asyncio.to_thread(fail, lambda: [print(file=e.stdin, flush=True) for e in real])
+        for each in desktops:
+            each.is_back, each.least_left_s = False, inf
+        await _until(lambda: all(e.is_back or e.is_lost for e in desktops), RETURN_LIMIT_S)
+        for task in tasks:
+            task.cancel()
+    return ttl_s
+
+
+async def _until(condition, limit_s):
+    async with asyncio.timeout(limit_s):
+        while not condition():  # noqa: ASYNC110 - of thousands of desktops
+            await asyncio.sleep(1)
+
+
+class Desktop:
+    """Holds one seat, and never claims it again. It asks the next port when one fails."""
+
+    # Checking the certificate would cost the load generator more than the server's whole handshake.
+    _tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    _tls.check_hostname, _tls.verify_mode = False, ssl.CERT_NONE
+
+    def __init__(self, number, ports, fields):
+        self._number, self._ports, self._fields = number, list(ports), fields
+        self._id = load.lease_id_of(1, number)
+        self._reader = self._writer = None
+        self.ttl_s, self.least_left_s = None, inf
+        self.is_back = self.is_lost = False
+
+    async def run(self, after_s):
+        """Take the seat, and renew it until it is lost."""
+        await asyncio.sleep(after_s)
+        body = load.BODY.replace(b"ann", b"user%d" % self._number)
+        checkout = load.with_fields(load.checkout_request(self._id, body), self._fields)
+        renewal = load.renewal_request([self._id], self._fields)
+        try:
+            sent_at, grant = await self._ask_master(checkout)
+            while "ttl_s" in grant:
+                self.ttl_s, self.is_back = grant["ttl_s"], True
+                ends_at = valid_until(sent_at, self.ttl_s, 0.0)
+                due_at = renewal_due_at(sent_at, self.ttl_s, random.random())
+                await asyncio.sleep(due_at - time.monotonic())
+                try:
+                    async with asyncio.timeout(ends_at - time.monotonic()):
+                        sent_at, reply = await self._ask_master(renewal)
+                    grant = reply["results"][self._id]
+                except TimeoutError:
+                    grant = {}
+                self.least_left_s = min(self.least_left_s, ends_at - time.monotonic())
+            self.is_lost = True
+        finally:
+            self._hang_up()
+
+    async def _ask_master(self, request):
+        """Like palclient, let a server that has answered, but is not master, hold the request."""
+        may_park = False
+        while True:
+            asked, limit_s = request, attempt_s(self.ttl_s, failures=2)
+            if may_park:
+                asked = load.with_fields(request, b"prefer: wait=%d\r\n" % MAX_PARK_S)
+                limit_s = MAX_PARK_S + 1
+            may_park = False
+            try:
+                async with asyncio.timeout(limit_s):
+                    sent_at, head, body = await self._ask(asked)
+                may_park = True
+                if head.startswith(b"HTTP/1.1 20"):
+                    assert b"palclient-signature" in head
+                    return sent_at, json.loads(body)
+            except ConnectionRefusedError:
+                self._ports.append(self._ports.pop(0))
+            except (OSError, EOFError):
+                self._hang_up()
+            await asyncio.sleep(RetryPolicy().delay_s(1, random.random))
+
+    async def _ask(self, request):
+        if self._reader is None or self._reader.at_eof():
+            self._hang_up()
+            source = f"127.1.{self._number // 250}.{self._number % 250 + 1}", 0
+            self._reader, self._writer = await asyncio.open_connection(
+                HOST, self._ports[0], ssl=self._tls, local_addr=source
+            )
+        sent_at = time.monotonic()
+        self._writer.write(request)
+        head = await self._reader.readuntil(b"\r\n\r\n")
+        length = int(re.search(rb"content-length: (\d+)", head)[1])
+        return sent_at, head, await self._reader.readexactly(length)
+
+    def _hang_up(self):
+        if self._writer:
+            self._writer.transport.abort()
+        self._reader = self._writer = None
+
+
+# Each of these two returns the ports, and a function that kills the master and calls `on_killed`.
+
+
+def _one_server(stack, folder, site, flags, share):
+    server = stack.enter_context(PalServer(folder))
+    site.write_license([server], server.vendor)
+
+    def start():
+        _throttle(stack, server.start(*flags, through=OWN_SESSION).process.pid, share)
+
+    def restart(on_killed):
+        server.kill()
+        on_killed()
+        time.sleep(DOWN_S)
+        start()
+
+    start()
+    return [server.port], restart
+
+
+def _triad(stack, folder, site, flags, share):
+    stack.enter_context(patch.object(members, "WITH_PARENT", OWN_SESSION + members.WITH_PARENT))
+    triad = stack.enter_context(Triad(folder, stack.enter_context(Cluster(folder)), *flags))
+    site.write_license(triad.nodes, triad.vendor)
+    master = triad.start()
+    for node in triad.nodes:
+        _throttle(stack, node.pid, share)
+
+    def kill(on_killed):
+        master.kill()
+        on_killed()
+
+    return [each.port for each in sorted(triad.nodes, key=lambda each: each is not master)], kill
+
+
+def _throttle(stack, pid, share):
+    command = [*OWN_SESSION, sys.executable, "-m", "benchmarks.throttle", str(pid), str(share)]
+    _own(stack, subprocess.Popen(command, cwd=ROOT))
+
+
+def _start_real(stack, source, site, ports):
+    servername = ",".join(f"{port}@{HOST}" for port in ports)
+    command = [sys.executable, Path(__file__).with_name("real_desktops.py"), servername]
+    command += [site.ca_file, site.publisher.public.hex(), REAL_CLIENTS, ARRIVAL_S / REAL_CLIENTS]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    return _own(stack, subprocess.Popen(list(map(str, command)), env=source.env(), **pipes))
+
+
+def _own(stack, process):
+    stack.enter_context(process)
+    stack.callback(process.kill)
+    return process
+
+
+EPISODES = {
+    "restart": (_one_server, [], "0"),
+    "failover": (_triad, [], "0"),
+    "restart-ttl-120": (_one_server, ["--ttl", 120], ""),
+}
+
+if __name__ == "__main__":
+    for each in episode(sys.argv[1], float(sys.argv[2]) if sys.argv[2:] else SHARE):
+        print(each.line())

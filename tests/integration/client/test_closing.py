@@ -1,0 +1,124 @@
+"""Closing a client ends what its other threads wait for, and returning need not block."""
+
+from __future__ import annotations
+
+import threading
+from functools import partial
+
+import pytest
+
+from fakeserver import FakeTriad
+from palclient import Client, ClientClosed
+from palclient.core import checkout as flows
+from palclient.core.checkout import ReturnResult
+from palclient.core.flow import Flow
+from tests.support import faulty_servers
+from tests.support.processes import LIMIT_S, STEADY_S, Child, wait_until
+
+pytestmark = pytest.mark.real
+
+
+@pytest.mark.parametrize("name", ["checkout", "usage", "status"])
+def test_a_call_under_way_in_another_thread_ends(name: str) -> None:
+    """api, ``Client.close``: the call raises ClientClosed and does not wait for its own timeout."""
+    with faulty_servers.Server(faulty_servers.Visit.wait_end) as server:
+        client, raised = Client(f"{server.port}@127.0.0.1"), list[Exception]()
+
+        def call() -> None:
+            arguments = ("X",) if name == "checkout" else ()
+            try:
+                getattr(client, name)(*arguments, timeout=3600)
+            except ClientClosed as error:
+                raised.append(error)
+
+        thread = threading.Thread(target=call)
+        thread.start()
+        wait_until(lambda: bool(server.visits), "the server is asked")
+        client.close()
+        thread.join(LIMIT_S)
+        assert not thread.is_alive()
+        assert len(raised) == 1
+
+
+def test_no_seat_is_returned_whose_request_never_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Closing what holds nothing costs nothing, also while all servers are dead."""
+    returned = list[tuple[str, ...]]()
+
+    def give_back(ids: tuple[str, ...], *_: object, **__: object) -> Flow[ReturnResult]:
+        returned.append(ids)
+        raise NotImplementedError
+
+    monkeypatch.setattr(flows, "give_back", give_back)
+    with faulty_servers.deaf_port() as port:
+        client = Client(f"{port}@127.0.0.1")
+        thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
+        thread.start()
+        wait_until(lambda: bool(client._shared.open().runs), "the server is dialled")
+        client.close()
+        thread.join(LIMIT_S)
+    assert not thread.is_alive()
+    assert returned == []
+
+
+def test_a_checkout_under_way_ends_before_its_seat_is_returned() -> None:
+    """api, ``Client.close(timeout=0)``: no thread of the application waits for a silent server."""
+    ended = list[bool]()
+
+    def serve(visit: faulty_servers.Visit) -> None:
+        if b"/v1/checkouts" in visit.read_request().partition(b"\r\n")[0] and not visit.number:
+            visit.wait_end()
+        else:
+            # The return of what the server may have granted.
+            thread.join(1)
+            ended.append(not thread.is_alive())
+
+    with faulty_servers.Server(serve) as server:
+        client = Client(f"{server.port}@127.0.0.1")
+        thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
+        thread.start()
+        assert server.was_asked.wait(LIMIT_S)
+        client.close(timeout=0)
+        wait_until(lambda: bool(ended), "the seat is returned")
+        thread.join(LIMIT_S)
+    assert ended[0]
+
+
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+def test_a_checkin_without_waiting_returns_the_seat_soon(triad: FakeTriad) -> None:
+    """api, ``Lease.checkin(wait=False)``: the renewal thread returns it."""
+    with Client(triad.servername) as client:
+        lease = client.checkout("X")
+        lease.checkin(wait=False)
+        assert not lease.valid
+        wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
+
+
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+def test_a_close_that_does_not_wait_returns_the_seat_soon(triad: FakeTriad) -> None:
+    """api, ``Client.close``: as the Cancel button of a desktop program calls it."""
+    client = Client(triad.servername)
+    lease = client.checkout("X")
+    client.close(timeout=0)
+    assert not lease.valid
+    wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is back")
+
+
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=STEADY_S)
+def test_an_exit_right_after_such_a_close_returns_the_seat(triad: FakeTriad) -> None:
+    """No thread has the time for it then."""
+    program = """
+import sys, threading
+from palclient import Client
+
+def refuse(thread):
+    raise RuntimeError("can't start new thread")
+
+client = Client(sys.argv[1])
+lease = client.checkout("X")
+threading.Thread.start = refuse
+client.close(timeout=0)
+"""
+    with Child(program, triad.servername) as child:
+        assert child.end() == 0, child.complained
+        assert child.complained == ""
+    assert triad.usage()["features"][0]["in_use"] == 0

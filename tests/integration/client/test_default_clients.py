@@ -1,0 +1,77 @@
+"""However many paths and arguments a process has used, its threads and descriptors stay few."""
+
+import os
+import threading
+
+import pytest
+
+import palclient
+from fakeserver import FakeTriad
+from palclient.client import default_clients, session, shared_seat
+from tests.support.license_sources import _own_settings  # noqa: F401 - a fixture
+from tests.support.processes import wait_until
+
+FILES = 40
+
+
+@pytest.fixture(scope="module")
+def triad():
+    with FakeTriad({"F": 2 * FILES}, in_process=True, heartbeat_s=1) as triad:
+        triad.wait_until_serving(30)
+        yield triad
+
+
+@pytest.fixture
+def files(triad, tmp_path, monkeypatch):
+    for module in (default_clients, shared_seat):
+        monkeypatch.setattr(module, "MOST_KEPT", 4)
+    # Seats that earlier tests have left in use would count too.
+    monkeypatch.setattr(shared_seat, "_seats", {})
+    paths = [tmp_path / f"job{number}.ini" for number in range(FILES)]
+    for path in paths:
+        path.write_text(f"[License]\nSERVERNAME={triad.servername}\n")
+    return paths
+
+
+def count_threads(name):
+    return sum(each.name == f"palclient-{name}" for each in threading.enumerate())
+
+
+def test_files_that_name_one_server_share_a_thread_and_a_connection(files):
+    before = count_threads("renewal")
+    leases = [palclient.checkout("F", ini=path) for path in files]
+    assert len({lease._session for lease in leases}) == 1
+    assert count_threads("renewal") <= before + 1
+    assert len(default_clients._default_clients) == len(default_clients._default_configs) == 4
+    for lease in leases:
+        assert lease.valid
+        lease.checkin()
+
+
+def test_seat_remembers_only_the_latest_arguments(files):
+    with palclient.seat("F", ini=files[0]) as first:
+        for path in files:
+            with palclient.seat("F", ini=path) as lease:
+                assert lease.id == first.id
+        assert len(first._shared.calls) == 4
+        for number in range(12):
+            with pytest.raises(palclient.CheckoutDenied):
+                palclient.seat(f"G{number}", ini=files[0])
+        assert len(shared_seat._seats) <= 5
+        with palclient.seat("F", ini=files[1]) as lease:
+            assert lease.id == first.id
+
+
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="it counts in /proc")  # noqa: PTH112
+def test_other_settings_for_each_call_leave_few_threads_and_descriptors(triad):
+    def count():
+        own = count_threads("renewal") + count_threads("call")
+        return own, len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+
+    threads, descriptors = count()
+    for number in range(FILES):
+        palclient.checkout("F", servers=triad.servername, access_key=f"key-{number:028}").checkin()
+    most = session.MOST_UNUSED + 1
+    # A connection has a descriptor at each end, and a renewal thread has two.
+    wait_until(lambda: count()[1] <= descriptors + 4 * most + 8, "the sessions are retired")
+    wait_until(lambda: count()[0] <= threads + 2 * most, "their threads have ended")

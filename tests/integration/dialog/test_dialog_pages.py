@@ -1,0 +1,406 @@
+"""Each page of the license dialog names its cause and has one thing to do. Against palserver."""
+# ruff: noqa: F811 - fixtures
+
+import json
+import os
+import sys
+import threading
+import webbrowser
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from palclient import (
+    ActivationRefused,
+    Product,
+    checkout,
+    computer_id,
+    find_servername,
+    save_servername,
+)
+from palclient.dialog.colors import DARK, LIGHT, choose_colors, find_luminance
+from palclient.dialog.icons import PNG_START, load_logo
+from palclient.dialog.server_field import read_typed
+from palclient.dialog.states import Action, State
+from palclient.dialog.work import Work
+from palclient.issuing import Feature, issue_license
+from tests.support.dialogs import (  # noqa: F401
+    begin,
+    environ,
+    find_purchase,
+    finish,
+    open_help,
+    reach,
+    server,
+    set_site,
+    sign,
+)
+from tests.support.processes import LIMIT_S, Child, wait_until
+from tests.support.servers import new_id
+
+pytestmark = pytest.mark.real
+
+SHOP = {"buy_url": "https://shop.example/buy?pc={computer_id}", "support": "help@shop.example"}
+SKETCH = Product("Sketch", **SHOP, activate=lambda *_: "")
+
+
+@pytest.fixture(autouse=True)
+def _browser(monkeypatch):
+    monkeypatch.setattr(webbrowser, "open", lambda _: True)
+
+
+@pytest.fixture
+def trial(local_license):
+    local_license.write_trial("F", days=30, version="2.0", shipped=True)
+    return local_license.arguments
+
+
+@pytest.fixture
+def ended(trial, local_license):
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    return trial
+
+
+def issue(local_license, *features):
+    return issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
+
+
+def words(page):
+    return f"{page.heading}\n{page.text}\n{page.note}\n{page.status}"
+
+
+def test_after_the_trial_one_button_sells_and_all_else_is_one_step_away(begin, ended):
+    dialog = begin("F", SKETCH, **ended)
+    page = reach(dialog, State.NO_LICENSE)
+    assert (page.default, page.field, page.contacts) == (Action.BUY, None, ())
+    assert (*page.offers, *page.aids) == (Action.ENTER_LICENSE, Action.USE_SERVER, Action.HELP)
+    helps = {Action.COPY_ID, Action.CONTACT, Action.COPY_DETAILS, Action.BACK}
+    assert set(open_help(dialog, computer_id()).buttons) == helps
+    dialog.press(Action.BACK)
+    dialog.press(Action.ENTER_LICENSE)
+    page = reach(dialog, State.OWN_LICENSE)
+    assert {page.default, *page.offers} >= {Action.ACTIVATE, Action.CHOOSE_FILE, Action.PASTE}
+    dialog.press(Action.BACK)
+    dialog.press(reach(dialog, State.NO_LICENSE).default)
+    assert reach(dialog, State.PURCHASE, f"buy?pc={computer_id()}").default is Action.ACTIVATE
+
+
+def test_a_first_start_without_a_trial_asks_for_the_key(begin, local_license):
+    dialog = begin("F", SKETCH, **local_license.arguments)
+    page = reach(dialog, State.NO_LICENSE, "License key:")
+    assert (page.default, page.offers) == (Action.ACTIVATE, (Action.BUY, Action.OTHER_WAYS))
+    dialog.press(Action.OTHER_WAYS)
+    ways = (Action.CHOOSE_FILE, Action.PASTE, Action.USE_SERVER)
+    assert reach(dialog, State.OWN_LICENSE).offers == ways
+
+
+def test_help_keeps_what_the_user_has_typed(begin):
+    reach(dialog := begin(), State.SERVER)
+    dialog.press(Action.HELP, "27000@li")
+    dialog.press(reach(dialog, State.HELP).escape)
+    assert reach(dialog, State.SERVER).server == "27000@li"
+
+
+def test_help_keeps_the_place_in_the_queue(begin, server):
+    server.start().take(taken := new_id())
+    reach(dialog := begin(servers=server.servername), State.QUEUED, "number 1 of 1")
+    open_help(dialog)
+    server.give_back(taken)
+    finish(dialog).checkin()
+
+
+def test_a_trial_says_that_the_server_does_not_answer(
+    begin, server, trial, local_license, tmp_path
+):
+    set_site(tmp_path, server.servername)
+    dialog = begin(lease := checkout("F", timeout=2, **trial), SKETCH)
+    page = reach(dialog, State.LEASE, "server does not answer")
+    assert (page.default, page.field, find_purchase(page)) == (Action.RETRY, None, None)
+    sign(server, local_license, Feature("F", seats=1))
+    dialog.press(Action.RETRY)
+    reach(dialog, State.LEASE, "has a license from your server")
+    assert not lease.is_trial
+
+
+def test_a_trial_says_that_the_site_lacks_this_version(
+    begin, server, trial, local_license, tmp_path
+):
+    set_site(tmp_path, sign(server, local_license, Feature("F", seats=1)).servername)
+    page = reach(begin(checkout("F", version="2.0", **trial), SKETCH), State.LEASE, "Action.BUY")
+    assert "covers only older versions" in page.note
+
+
+def test_the_owner_of_an_older_version_reads_that_an_upgrade_is_missing(
+    begin, trial, local_license
+):
+    local_license.write("F", version="1.0")
+    dialog = begin(checkout("F", version="2.0", **trial), SKETCH)
+    page = reach(dialog, State.LEASE, "need an upgrade")
+    assert (page.heading, page.note) == ("Trial of Sketch: 30 days left", "")
+    assert page.default is Action.UPGRADE
+
+
+def test_a_trial_says_why_the_bought_license_is_not_in_use(begin, trial, local_license):
+    local_license.write("F", other_machine=True)
+    page = reach(begin(checkout("F", **trial), SKETCH), State.LEASE, "for another computer")
+    assert page.default is Action.ENTER_LICENSE
+
+
+def test_a_seat_says_why_the_bought_license_is_not_in_use(begin, server, local_license):
+    local_license.write("F", other_machine=True)
+    name = sign(server, local_license, Feature("F", seats=1)).servername
+    lease = checkout("F", servers=name, **local_license.arguments)
+    assert (
+        "from your server" in reach(begin(lease, SKETCH), State.LEASE, "another computer").heading
+    )
+
+
+@pytest.mark.parametrize("is_shipped", [True, False])
+def test_a_pool_and_a_trial_of_an_older_version_are_told_once(
+    begin, server, local_license, is_shipped
+):
+    local_license.write_trial("F", version="1.0", shipped=is_shipped)
+    name = sign(server, local_license, Feature("F", seats=1, version="1.0")).servername
+    dialog = begin("F", SKETCH, version="2.0", servers=name, **local_license.arguments)
+    assert words(reach(dialog, State.REFUSED)).count("older versions") == 1
+
+
+@pytest.mark.parametrize("product", [SKETCH, Product("Sketch")])
+def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(begin, local_license, product):
+    local_license.write("F", version="1.0")
+    page = reach(begin("F", product, version="2.0", **local_license.arguments), State.NO_LICENSE)
+    assert "the publisher of Sketch" in page.text
+    assert "administrator" not in words(page)
+    assert page.default is (Action.UPGRADE if product.buy_url else Action.CHOOSE_FILE)
+
+
+def test_a_slow_start_without_a_server_has_no_word_of_one(begin, trial, monkeypatch):
+    may_go_on, check_out = threading.Event(), Work.check_out
+    monkeypatch.setattr(
+        Work, "check_out", lambda *all_: may_go_on.wait(LIMIT_S) and check_out(*all_)
+    )
+    open_help(dialog := begin("F", SKETCH, **trial), computer_id())
+    dialog.press(Action.BACK)
+    page = reach(dialog, State.CONNECTING)
+    assert "server" not in words(page).lower()
+    assert (page.contacts, page.buttons) == ((), (Action.HELP, Action.CANCEL))
+    may_go_on.set()
+    finish(dialog).checkin()
+
+
+@pytest.mark.parametrize("has_trial", [False, True])
+def test_the_server_of_the_site_is_offered_for_a_saved_one_that_has_stopped(
+    begin, server, local_license, tmp_path, has_trial
+):
+    save_servername("1@127.0.0.1")
+    set_site(tmp_path, sign(server, local_license, Feature("F", seats=1)).servername)
+    if has_trial:
+        local_license.write_trial("F", shipped=True)
+        dialog = begin(checkout("F", timeout=2, **local_license.arguments), SKETCH)
+    else:
+        dialog = begin("F", SKETCH, timeout=2)
+    page = reach(dialog, State.LEASE if has_trial else State.NO_ANSWER, "USE_SITE_SERVER")
+    assert words(page).count(server.servername) == 1
+    assert Action.RETRY in page.offers
+    dialog.press(page.default)
+    if has_trial:
+        reach(dialog, State.LEASE, "from your server")
+    else:
+        finish(dialog).checkin()
+    assert find_servername().path == str(tmp_path / "site/palclient.ini")
+
+
+@pytest.mark.parametrize(
+    "encoding, own, follows",
+    [
+        ("utf-16", "SERVERNAME=2@127.0.0.1\r\nColor=grün", True),
+        ("utf-8-sig", "TLS=no", True),
+        ("ascii", "LICENSE_ACCESS_KEY=only-in-this-file", False),
+        ("ascii", "PROXY=system", False),
+    ],
+)
+def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
+    server, tmp_path, encoding, own, follows
+):
+    path, line = save_servername("1@127.0.0.1"), "SERVERNAME = 1@127.0.0.1"
+    path.write_bytes((text := f"[License]\r\n{line}\r\n{own}\r\n").encode(encoding))
+    server.write_license(F="permanent 1")
+    set_site(tmp_path, server.start().servername)
+    Work("F", {}, None).check_out(read_typed(server.servername), 0.0).checkin()
+    after = text.replace("1@127.0.0.1", server.servername)
+    if follows:
+        after = text.replace("SERVERNAME", ";SERVERNAME")
+    assert path.read_bytes() == after.encode(encoding)
+    assert (find_servername().path != str(path)) is follows
+    assert save_servername("3@mine") == Path(find_servername().path)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_the_damaged_line_of_an_installed_license_is_named(begin, local_license, is_running):
+    text = issue(local_license, Feature("F"), Feature("G"), Feature("H"))
+    if is_running:
+        local_license.write("F")
+        dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    else:
+        reach(dialog := begin("F", SKETCH, **local_license.arguments), State.NO_LICENSE)
+    dialog.press(Action.PASTE, text.rstrip()[:-1])
+    page = reach(dialog, State.THANKS)
+    assert "damaged at line" in page.note
+    assert (page.icon, page.offers) == ("warning", (Action.ENTER_LICENSE,))
+
+
+class Subscription:
+    """A shop that gives licenses until ``days`` from today, or raises ``error``."""
+
+    def __init__(self, local_license):
+        self.days, self.error, self.released = 30, None, []
+        self._local_license = local_license
+        self.product = Product(
+            "Sketch", **SHOP, activate=self._activate, deactivate=self._deactivate, renews=True
+        )
+
+    def _activate(self, _key, _computer):
+        if self.error:
+            raise self.error
+        last_day = datetime.now(UTC).date() + timedelta(self.days)
+        return issue(self._local_license, Feature("F", expires=last_day, vendor_string="Ada Ltd"))
+
+    def _deactivate(self, key, _computer):
+        if self.error:
+            raise self.error
+        self.released.append(key)
+
+
+@pytest.fixture
+def shop(begin, local_license):
+    """Return the shop of a user who has just activated."""
+    shop = Subscription(local_license)
+    reach(dialog := begin("F", shop.product, **local_license.arguments), State.NO_LICENSE)
+    dialog.press(Action.ACTIVATE, "KEY-12345")
+    reach(dialog, State.THANKS, "renews by itself")
+    finish(dialog).checkin()
+    return shop
+
+
+@pytest.mark.parametrize("days, state", [(26, State.LEASE), (32, State.NO_LICENSE)])
+def test_a_subscriber_without_a_network_hears_of_mail_and_is_not_sent_to_buy(
+    begin, shop, local_license, days, state
+):
+    shop.error = OSError("no route")
+    local_license.move_clock(days=days)
+    if state is State.LEASE:
+        dialog = begin(checkout("F", **local_license.arguments), shop.product)
+        dialog.press(Action.RETRY)
+    else:
+        dialog = begin("F", shop.product, **local_license.arguments)
+    page = reach(dialog, state, "by mail")
+    assert (page.default, find_purchase(page)) == (Action.RETRY, None)
+    shop.error, shop.days = None, 60
+    dialog.press(Action.RETRY)
+    if state is State.LEASE:
+        assert find_purchase(reach(dialog, State.LEASE, "renews by itself")) is None
+    else:
+        finish(dialog).checkin()
+
+
+@pytest.mark.parametrize("days, state", [(26, State.LEASE), (32, State.NO_LICENSE)])
+def test_a_refused_renewal_is_told_in_the_words_of_the_shop(
+    begin, shop, local_license, days, state
+):
+    shop.error = ActivationRefused("Your subscription was cancelled on 3 May.")
+    local_license.move_clock(days=days)
+    if state is State.LEASE:
+        dialog = begin(checkout("F", **local_license.arguments), shop.product)
+        dialog.press(Action.RETRY)
+    else:
+        dialog = begin("F", shop.product, **local_license.arguments)
+    page = reach(dialog, state, "cancelled")
+    assert (page.text, page.default) == (shop.error.message, Action.RENEW)
+    assert Action.RETRY in page.offers
+    dialog.press(Action.RENEW)
+    assert reach(dialog, State.PURCHASE).default is Action.RETRY
+
+
+def test_a_subscriber_whose_license_runs_out_in_the_program_is_not_sent_to_the_shop(
+    begin, shop, local_license
+):
+    dialog = begin(checkout("F", **local_license.arguments), shop.product)
+    reach(dialog, State.LEASE, "renews by itself")
+    local_license.move_clock(days=32)
+    reach(dialog, State.LEASE, "has no license")
+    assert reach(dialog, State.LEASE, "Action.RENEW").default is Action.RETRY
+
+
+def test_deactivation_asks_first_and_a_refusal_keeps_the_license(begin, shop, local_license):
+    dialog = begin(lease := checkout("F", **local_license.arguments), shop.product)
+    reach(dialog, State.LEASE, "Action.DEACTIVATE")
+    dialog.press(Action.DEACTIVATE)
+    question = reach(dialog, State.DEACTIVATION)
+    assert (shop.released, question.escape) == ([], Action.BACK)
+    shop.error = ActivationRefused("You have moved this key too often.")
+    dialog.press(question.default)
+    reach(dialog, State.DEACTIVATION, "too often")
+    assert lease.valid
+    shop.error = None
+    dialog.press(question.default)
+    page = reach(dialog, State.LEASE, "use your key on another computer")
+    assert (page.default, shop.released, lease.valid) == (Action.CLOSE, ["KEY-12345"], False)
+    assert Action.DEACTIVATE not in page.buttons
+
+
+FROZEN = """
+import sys
+from palclient.dialog.desktop import open_link
+sys.frozen, sys._MEIPASS = True, "/opt/sketch/_internal"
+print("opened", open_link("https://shop.example/buy?a=1&b=%s"), flush=True)
+"""
+BROWSER = """#!{python}
+import json, os, sys
+json.dump([sys.argv[1:], dict(os.environ)], open(sys.argv[0] + ".json", "w"))
+sys.exit({status})
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the libraries of Linux")
+@pytest.mark.parametrize("own, status", [(None, 0), ("/home/ada/lib", 3)])
+def test_the_browser_of_a_frozen_program_gets_the_environment_of_the_user(tmp_path, own, status):
+    (browser := tmp_path / "browser").write_text(
+        BROWSER.format(python=sys.executable, status=status)
+    )
+    browser.chmod(0o700)
+    environment = {
+        "BROWSER": str(browser),
+        "PATH": str(tmp_path),  # no other browser is to be found
+        "LD_LIBRARY_PATH": os.pathsep.join(filter(None, ("/opt/sketch/_internal", own))),
+        "QT_PLUGIN_PATH": "/opt/sketch/_internal/PySide6/Qt/plugins",
+        "XDG_DATA_DIRS": "/opt/sketch/_internal/share:/opt/sketch/_internal2",
+    } | ({"LD_LIBRARY_PATH_ORIG": own} if own else {})
+    with Child(FROZEN, environment=environment) as child:
+        assert child.wait_for("opened") == f"opened {status == 0}"
+    arguments, got = json.loads(browser.with_suffix(".json").read_text())
+    assert arguments == ["https://shop.example/buy?a=1&b=%s"]
+    assert (got.get("LD_LIBRARY_PATH"), got.get("QT_PLUGIN_PATH")) == (own, None)
+    assert got["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"
+
+
+@pytest.mark.parametrize(
+    "content, why", [(None, "No such file"), (b"GIF89a", "not a PNG"), (PNG_START, "damaged")]
+)
+def test_a_logo_that_cannot_be_read_is_left_out_with_a_warning(tmp_path, caplog, content, why):
+    path = tmp_path / "logo.png"
+    if content:
+        path.write_bytes(content)
+    assert not load_logo(str(path), lambda _: False)
+    wait_until(lambda: why in caplog.text and str(path) in caplog.text, "the warning")
+
+
+@pytest.mark.parametrize("background, colors", [("#d9d9d9", LIGHT), ("#33393b", DARK)])
+def test_all_texts_have_the_contrast_of_accessible_web_content(background, colors):
+    assert choose_colors(background) is colors
+    inks = (colors.text, colors.muted, colors.accent, colors.problem)
+    pairs = [(ink, paper) for ink in inks for paper in (colors.surface, colors.band)]
+    for pair in (*pairs, (colors.text, colors.caution), (colors.on_accent, colors.accent)):
+        darker, lighter = sorted(map(find_luminance, pair))
+        assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair

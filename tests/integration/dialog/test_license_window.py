@@ -1,0 +1,579 @@
+"""`show_license`, and `acquire` with a product, without a window and against palserver."""
+# ruff: noqa: F811 - fixtures
+
+import threading
+import webbrowser
+from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from palclient import (
+    ActivationRefused,
+    Client,
+    ConfigError,
+    Product,
+    checkout,
+    computer_id,
+    find_servername,
+    seat,
+)
+from palclient.client.local.first_and_last_use import FirstAndLastUse
+from palclient.dialog import states
+from palclient.dialog.standing import format_end, list_loan_ends
+from palclient.dialog.states import Acquisition, Action, State
+from palclient.issuing import Feature, issue_license
+from tests.support.dialogs import (  # noqa: F401
+    begin,
+    environ,
+    find_purchase,
+    finish,
+    open_help,
+    reach,
+    server,
+    set_site,
+    sign,
+)
+from tests.support.processes import wait_until
+from tests.support.servers import PalServer, new_id
+
+pytestmark = [pytest.mark.real, pytest.mark.long]
+
+SHOP = "https://shop.test/buy?pc={computer_id}&x={y}"
+SKETCH = Product("Sketch", buy_url=SHOP, support="help@shop.test")
+
+
+def day(days):
+    return datetime.now(UTC).date() + timedelta(days)
+
+
+@pytest.fixture
+def sell(local_license):
+    def sell(feature="F", hostid=None, **terms):
+        features, hostid = [Feature(feature, **terms)], hostid or computer_id()
+        return issue_license(local_license.key, vendor="test", features=features, hostid=hostid)
+
+    return sell
+
+
+@pytest.fixture
+def trial(local_license):
+    """Return the arguments of a program that ships a trial of 30 days."""
+    local_license.write_trial("F", days=30, shipped=True)
+    return local_license.arguments
+
+
+def facts(page):
+    return {row.label: row.value for row in (*page.facts, *page.contacts)}
+
+
+def assert_no_sale(page):
+    assert find_purchase(page) is None
+    words = f"{page.heading} {page.text} {page.note}".lower()
+    assert not any(each in words for each in ("buy", "supplier", "renew"))
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"name": " "},
+        {"buy_url": "http://shop.test"},
+        {"buy_url": "file:///C:/a.exe"},
+        {"buy_url": "https://shop.test/ --flag"},
+        {"support": 5},
+        {"activate": "yes"},
+        {"remind_days": -1},
+    ],
+)
+def test_a_wrong_product_is_refused(wrong):
+    with pytest.raises(ConfigError, match=next(iter(wrong))):
+        Product(**{"name": "Sketch", **wrong})
+
+
+def test_a_wrong_argument_is_raised():
+    with pytest.raises(ConfigError, match="must be a Lease"):
+        Acquisition.of_lease(None, None, None)
+    with pytest.raises(ConfigError, match="must be a Product"):
+        Acquisition("F", None, {}, "Sketch")
+
+
+def test_a_trial_shows_its_days_and_opens_the_shop(begin, trial, local_license, monkeypatch):
+    opened = []
+    monkeypatch.setattr(webbrowser, "open", lambda link: opened.append(link) or len(opened) == 1)
+    lease = checkout("F", **trial)
+    local_license.move_clock(days=18.5)
+    dialog = begin(lease, SKETCH)
+    page = reach(dialog, State.LEASE, "Action.BUY")
+    assert (dialog.title, page.heading) == ("Sketch", "Trial of Sketch: 12 days left")
+    assert (page.default, page.offers) == (Action.BUY, (Action.ENTER_LICENSE, Action.USE_SERVER))
+    dialog.press(Action.BUY)
+    wait_until(lambda: opened, "the shop")
+    assert facts(reach(dialog, State.PURCHASE))["Address:"] == opened[0]
+    assert dialog.press(Action.COPY_ADDRESS) == opened[0]
+    open_help(dialog)
+    dialog.press(Action.CONTACT)
+    reach(dialog, State.HELP, "could not be opened: mailto:help@shop.test")
+    assert dialog.press(Action.COPY_ADDRESS) == "mailto:help@shop.test"
+    assert opened[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
+    dialog.press(page.cancel)
+    dialog.__exit__()
+    assert lease.valid
+
+
+@pytest.mark.parametrize("support", ["file:///C:/a.exe", "http://help.test", "0800 123"])
+def test_other_kinds_of_support_are_only_shown(begin, trial, support):
+    page = open_help(begin(checkout("F", **trial), Product("S", support=support)), "ID")
+    assert facts(page)["Support:"] == support
+    assert Action.CONTACT not in page.buttons
+
+
+def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
+    begin, trial, sell, local_license
+):
+    def activate(key, computer):
+        assert threading.current_thread() is not threading.main_thread()
+        if key == "used":
+            raise ActivationRefused("This key is {used} up.")
+        if key == "SECRET-1":
+            raise OSError(f"no route to https://shop.test/?key={key}")
+        licenses = {
+            "none": None,
+            "html": "<html>Log in to the Wi-Fi</html>",
+            "module": sell("G"),
+            "other": sell(hostid="0200DEADBEEF"),
+            "good": sell(hostid=computer, expires=day(365), vendor_string="Example Ltd"),
+        }
+        return licenses[key]
+
+    lease = checkout("F", **trial)
+    dialog = begin(lease, Product("Sketch", activate=activate))
+    dialog.press(Action.ENTER_LICENSE)
+    assert reach(dialog, State.OWN_LICENSE, "License key").default is Action.ACTIVATE
+    for key, words in (
+        (" ", "Enter the key"),
+        ("used", "This key is {used} up."),
+        ("none", "could not be reached"),
+        ("html", "license"),
+        ("module", "no license for Sketch"),
+        ("other", "for another computer"),
+        ("SECRET-1", "could not be reached"),
+    ):
+        dialog.press(Action.ACTIVATE, key)
+        wait_until(lambda: dialog.advance().problem, key)
+        assert words in dialog.advance().problem
+        assert (lease.valid, lease.is_trial, local_license.path.exists()) == (True, True, False)
+    details = dialog.press(Action.COPY_DETAILS)
+    assert "no route" in details
+    assert "SECRET" not in details
+    dialog.press(Action.ACTIVATE, "\u200b good\n")
+    page = reach(dialog, State.THANKS, "Example Ltd")
+    assert facts(page) == {"Licensed to:": "Example Ltd", "Valid until:": str(day(365))}
+    assert (page.buttons, page.field) == ((Action.CLOSE,), None)
+    assert (lease.valid, lease.is_trial) == (True, False)
+
+
+def test_the_second_click_of_a_double_click_keeps_the_news_of_the_activation(begin, trial, sell):
+    dialog = begin(checkout("F", **trial), Product("Sketch", activate=lambda *_: sell()))
+    dialog.press(Action.ACTIVATE, "key")
+    page = reach(dialog, State.THANKS, "ready to use")
+    dialog.press(Action.ACTIVATE, "")
+    page = dialog.advance()
+    assert (page.state, page.problem) == (State.THANKS, "")
+
+
+def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch):
+    calls, free = [], threading.Event()
+    product = Product("Sketch", activate=lambda *given: calls.append(given) or free.wait(60))
+    dialog = begin(checkout("F", **trial), product)
+    now = [states.monotonic()]
+    monkeypatch.setattr(states, "monotonic", lambda: now[0])
+    dialog.press(Action.ACTIVATE, "key")
+    wait_until(lambda: calls, "the call")
+    dialog.press(Action.ACTIVATE, "key")
+    dialog.press(Action.USE_SERVER)
+    assert reach(dialog, State.LEASE, "Asking your supplier").is_busy
+    now[0] += states.ACTIVATION_S
+    assert not reach(dialog, State.LEASE, "could not be reached").is_busy
+    free.set()
+    assert len(calls) == 1
+
+
+def test_after_the_trial_acquire_sells_and_takes_a_key(begin, trial, sell, local_license):
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    product = Product("Sketch", buy_url=SHOP, activate=lambda *_: sell())
+    dialog = begin("F", product, **trial)
+    page = reach(dialog, State.NO_LICENSE, "Buy Sketch")
+    assert (page.heading, page.default) == ("Your trial has ended", Action.BUY)
+    dialog.press(Action.USE_SERVER)
+    dialog.press(Action.CONNECT, "a b")
+    dialog.press(reach(dialog, State.SERVER).aids[0])
+    reach(dialog, State.NO_LICENSE)
+    dialog.press(Action.ENTER_LICENSE)
+    dialog.press(reach(dialog, State.OWN_LICENSE).default, "key")
+    assert reach(dialog, State.THANKS, "Sketch is ready").buttons == (Action.CONTINUE,)
+    with finish(dialog) as lease:
+        assert not lease.is_trial
+
+
+def test_a_renewal_is_pasted_before_it_starts(begin, sell, local_license):
+    local_license.write("F", expires=day(3))
+    dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    assert "ends in 4 days" in reach(dialog, State.LEASE, "Action.RENEW").heading
+    dialog.press(Action.PASTE, "ABCD-1234")
+    reach(dialog, State.LEASE, "clipboard has no license")
+    dialog.press(Action.PASTE, sell(starts=day(4), expires=day(369)))
+    reach(dialog, State.THANKS, f"It starts on {day(4)}")
+    page = reach(begin(checkout("F", **local_license.arguments), SKETCH), State.LEASE, "Renewed")
+    assert (facts(page)["Renewed until:"], find_purchase(page)) == (str(day(369)), None)
+    finish(begin("F", SKETCH, **local_license.arguments)).checkin()
+
+
+@pytest.mark.parametrize("kind", ["same", "shorter", "later and shorter", "trial"])
+def test_a_license_that_changes_nothing_is_not_called_installed(begin, sell, local_license, kind):
+    trial = local_license.write_trial("F").read_text()
+    texts = {
+        "same": local_license.write("F", expires=day(300)).read_text(),
+        "shorter": sell(expires=day(30)),
+        "later and shorter": sell(starts=day(9), expires=day(300)),
+        "trial": trial,
+    }
+    dialog = begin(lease := checkout("F", **local_license.arguments), SKETCH)
+    dialog.press(Action.PASTE, texts[kind])
+    wait_until(lambda: not dialog.advance().is_busy, "the check")
+    assert "already have this license or a better one" in dialog.advance().status
+    assert (lease.valid, lease.is_trial, lease.license_expires) == (True, False, day(300))
+
+
+@pytest.mark.parametrize("more", [Feature("G"), Feature("F", version="2.0", expires=day(30))])
+def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(begin, local_license, more):
+    local_license.write("F")
+    features = [Feature("F", expires=day(30)), more]
+    text = issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
+    dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    dialog.press(Action.PASTE, text)
+    wait_until(lambda: not dialog.advance().is_busy, "the check")
+    assert dialog.advance().state is State.THANKS
+
+
+def test_a_license_that_begins_after_a_gap_is_installed_and_names_its_start(begin, trial, sell):
+    dialog = begin(lease := checkout("F", **trial), SKETCH)
+    dialog.press(Action.PASTE, sell(starts=(first := day(60))))
+    reach(dialog, State.THANKS, f"is installed. It starts on {first}.")
+    assert lease.is_trial
+
+
+@pytest.mark.parametrize("kept, why", [(0, "it is empty"), (-20, "line")])
+def test_a_damaged_trial_file_is_told_as_a_part_of_the_program(begin, trial, kept, why):
+    path = Path(trial["trial_file"])
+    path.write_text(path.read_text()[:kept])
+    dialog = begin("F", SKETCH, **trial)
+    page = reach(dialog, State.NO_LICENSE)
+    assert page.text.startswith("The trial that comes with this program")
+    assert f"the trial file {path} cannot be used: {why}" in dialog.press(Action.COPY_DETAILS)
+
+
+def test_an_empty_name_of_the_trial_file_is_raised(trial):
+    for start in (checkout, lambda feature, **given: Acquisition(feature, None, given)):
+        with pytest.raises(ConfigError, match="trial_file must be a path, got ''"):
+            start("F", **trial | {"trial_file": ""})
+
+
+def test_a_chosen_file_keeps_the_license_of_the_other_computer(
+    begin, sell, local_license, tmp_path
+):
+    other = (
+        local_license.write("F", other_machine=True).read_text().partition("SIGN=")[2].split()[0]
+    )
+    (tmp_path / "mine.lic").write_text(sell())
+    dialog = begin(**local_license.arguments)
+    reach(dialog, State.NO_LICENSE, "for another computer")
+    dialog.press(Action.CHOOSE_FILE, str(tmp_path / "mine.lic"))
+    finish(dialog).checkin()
+    assert other in local_license.path.read_text()
+
+
+def test_a_license_for_an_older_version_is_refused(begin, sell, local_license):
+    dialog = begin(version="2.0", **local_license.arguments)
+    dialog.press(Action.PASTE, sell(version="1.0"))
+    assert "older versions" in reach(dialog, State.NO_LICENSE, "older versions").problem
+    assert not local_license.path.exists()
+
+
+def test_after_the_trial_the_user_reads_why_the_bought_license_fails(begin, trial, local_license):
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    local_license.write("F", other_machine=True)
+    page = reach(begin("F", SKETCH, **trial), State.NO_LICENSE, "for another computer")
+    assert "trial" not in page.heading + page.text
+
+
+def test_a_file_that_an_editor_saved_as_rich_text_is_named(begin, sell, local_license, tmp_path):
+    (path := tmp_path / "saved.lic").write_text(
+        "{\\rtf1\\ansi " + sell().replace("\n", "\\par\n") + "}"
+    )
+    dialog = begin(**local_license.arguments)
+    dialog.press(Action.CHOOSE_FILE, str(path))
+    assert "RTF" in reach(dialog, State.NO_LICENSE, "RTF").problem
+
+
+def test_a_weak_id_is_warned_of(begin, local_license, monkeypatch):
+    monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "")
+    assert reach(begin(**local_license.arguments), State.NO_LICENSE, computer_id()).note == ""
+    monkeypatch.setattr("palclient.licenses.computer.explain_weak_id", lambda: "It is virtual.")
+    page = reach(begin(**local_license.arguments), State.NO_LICENSE, computer_id())
+    assert "may change" in page.note
+
+
+def test_the_reminder_comes_in_the_last_days_once_a_day(begin, trial, local_license):
+    def is_reminded(product):
+        dialog = begin("F", product, **trial)
+        wait_until(lambda: "days left" in str(dialog.advance()) or dialog.is_done, "either")
+        if was_shown := not dialog.is_done:
+            dialog.press(dialog.advance().cancel)
+        with finish(dialog) as lease:
+            assert lease.valid
+        return was_shown
+
+    assert not is_reminded(SKETCH)
+    local_license.move_clock(days=22.9)
+    assert not is_reminded(SKETCH)
+    local_license.move_clock(days=0.2)
+    assert not is_reminded(None)
+    assert not is_reminded(Product("Sketch", remind_days=0))
+    assert is_reminded(SKETCH)
+    local_license.move_clock(days=0.9)
+    assert not is_reminded(SKETCH)
+    local_license.move_clock(days=0.2)
+    assert is_reminded(SKETCH)
+
+
+def test_a_reminder_that_cannot_be_noted_is_left_out(begin, local_license, monkeypatch):
+    def fail(*_):
+        raise ConfigError("The disk is full.")
+
+    monkeypatch.setattr(FirstAndLastUse, "note", fail)
+    local_license.write("F", expires=day(3))
+    finish(begin("F", SKETCH, **local_license.arguments)).checkin()
+
+
+def test_no_reminder_follows_the_entry_of_a_short_license(begin, sell, local_license):
+    dialog = begin("F", SKETCH, **local_license.arguments)
+    reach(dialog, State.NO_LICENSE)
+    dialog.press(Action.PASTE, sell(expires=day(3)))
+    finish(dialog).checkin()
+
+
+def test_a_seat_whose_license_ends_soon_brings_no_reminder(begin, server, local_license):
+    sign(server, local_license, Feature("F", seats=1, expires=day(3)))
+    dialog = begin("F", SKETCH, servers=server.servername, **local_license.arguments)
+    finish(dialog).checkin()
+
+
+@pytest.mark.parametrize("is_shipped", [True, False])
+def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
+    begin, server, local_license, tmp_path, is_shipped
+):
+    local_license.write_trial("F", days=3, shipped=is_shipped)
+    set_site(tmp_path, server.servername)
+    arguments = local_license.arguments | {"timeout": 0}
+    reminder = begin("F", SKETCH, **arguments)
+    assert_no_sale(reach(reminder, State.LEASE, "CHANGE_SERVER"))
+    reminder.take_lease().checkin()
+    local_license.move_clock(days=4)
+    assert_no_sale(reach(down := begin("F", SKETCH, **arguments), State.NO_ANSWER))
+    down.__exit__()
+    sign(server, local_license, Feature("F", seats=1)).take()
+    page = reach(begin("F", SKETCH, **local_license.arguments), State.QUEUED, "pc7")
+    assert_no_sale(page)
+    assert "All licenses for Sketch" in page.text
+
+
+@pytest.mark.parametrize("served", ["2.0", "1.0"])
+def test_during_a_trial_the_site_is_asked_for_the_version(
+    begin, server, local_license, tmp_path, served
+):
+    sign(server, local_license, Feature("F", seats=1, version=served))
+    set_site(tmp_path, server.servername)
+    local_license.write_trial("F", version="2.0")
+    lease = checkout("F", version="2.0", **local_license.arguments)
+    words = "from your license server" if served == "2.0" else "buy Sketch"
+    page = reach(begin(lease, SKETCH), State.LEASE, words)
+    assert (find_purchase(page) is None) == (served == "2.0")
+
+
+def test_a_license_that_ends_while_the_site_is_down_sends_nobody_to_buy(
+    begin, server, local_license, tmp_path
+):
+    set_site(tmp_path, server.servername)
+    local_license.write("F", expires=day(3))
+    dialog = begin(checkout("F", **local_license.arguments), SKETCH)
+    local_license.move_clock(days=31)
+    assert_no_sale(reach(dialog, State.LEASE, "Sketch has no license"))
+
+
+def test_a_site_without_the_feature_does_not_hinder_a_sale(
+    begin, server, trial, local_license, tmp_path
+):
+    set_site(tmp_path, sign(server, local_license, Feature("G", seats=1)).servername)
+    reach(begin(lease := checkout("F", **trial), SKETCH), State.LEASE, "Action.BUY")
+    lease.checkin()
+    local_license.move_clock(days=31)
+    assert reach(begin("F", SKETCH, **trial), State.REFUSED).default is Action.BUY
+
+
+def name_server(dialog, name):
+    dialog.press(Action.CHANGE_SERVER)
+    dialog.press(Action.CONNECT, name)
+
+
+def test_from_the_trial_to_a_seat_and_a_loan_and_back(begin, server, trial, local_license):
+    sign(server, local_license, Feature("F", seats=1, borrow_hours=240, expires=day(99)))
+    dialog = begin(lease := checkout("F", **trial), SKETCH)
+    name_server(dialog, server.servername)
+    page = reach(dialog, State.LEASE, server.servername)
+    assert (lease.is_local, server.pool()["in_use"]) == (False, 1)
+    assert str(find_servername().servername) == server.servername
+    assert facts(page)["License valid until:"] == str(day(99))
+    assert len(page.field.choices) in (10, 11)
+    assert_no_sale(page)
+
+    dialog.press(Action.BORROW, chosen := page.field.choices[2])
+    page = reach(dialog, State.LEASE, "is borrowed until")
+    assert facts(page)["Borrowed until:"] == chosen == format_end(lease.borrowed_until)
+    assert chosen not in page.field.choices
+    dialog.press(Action.EXTEND, later := page.field.choices[1])
+    reach(dialog, State.LEASE, f"is borrowed until {later}")
+    assert (format_end(lease.borrowed_until), server.pool()["in_use"]) == (later, 1)
+
+    dialog.press(Action.RETURN)
+    reach(dialog, State.LEASE, "is returned")
+    assert (lease.valid, lease.is_borrowed, server.pool()["in_use"]) == (True, False, 1)
+    lease.checkin()
+    assert server.pool()["in_use"] == 0
+    assert reach(dialog, State.LEASE, "given its license back").offers == ()
+
+
+def test_a_seat_that_may_not_be_borrowed_and_a_loan_that_is_denied(begin, server):
+    server.options.write_text("BORROW_LOWWATER F 1\n")
+    name = server.start().servername
+    assert (
+        reach(begin(checkout("G", servers=name)), State.LEASE, "cannot be borrowed").field is None
+    )
+    dialog = begin(lease := checkout("F", servers=name), SKETCH)
+    dialog.press(Action.BORROW, reach(dialog, State.LEASE, "Borrow until").field.text)
+    reach(dialog, State.LEASE, "No more licenses for Sketch")
+    assert (lease.valid, lease.is_borrowed) == (True, False)
+
+
+def test_only_a_server_that_serves_replaces_the_present_one(begin, server, tmp_path):
+    set_site(tmp_path, server.start().servername)
+    dialog = begin(lease := checkout("F", timeout=2))
+    with PalServer(tmp_path / "new") as new:
+        name_server(dialog, new.servername)
+        assert reach(dialog, State.SERVER, "cannot be reached").server == new.servername
+        new.options.write_text("INCLUDE F USER somebody-else\n")
+        dialog.press(Action.CONNECT, new.start().servername)
+        reach(dialog, State.SERVER, "not allowed")
+        assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+        assert not (tmp_path / "user").exists()
+        new.kill()
+        new.options.unlink()
+        dialog.press(Action.CONNECT, new.start().servername)
+        reach(dialog, State.LEASE, new.servername)
+        wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")
+        assert (lease.valid, new.pool()["in_use"]) == (True, 1)
+        lease.checkin()
+
+
+def test_a_silent_server_is_not_saved_because_the_trial_serves(begin, server, trial, tmp_path):
+    name_server(dialog := begin(timeout=0, **trial), server.servername)
+    with finish(dialog) as lease:
+        assert lease.is_trial
+    assert not (tmp_path / "user").exists()
+
+
+def test_a_full_pool_is_saved_and_the_trial_goes_on(begin, server, trial, local_license):
+    sign(server, local_license, Feature("F", seats=1)).take()
+    dialog = begin(lease := checkout("F", **trial), SKETCH)
+    reach(dialog, State.LEASE, "Action.BUY")
+    name_server(dialog, server.servername)
+    assert_no_sale(reach(dialog, State.LEASE, "all its licenses are in use"))
+    assert_no_sale(reach(dialog, State.LEASE, "from your license server"))
+    assert (lease.valid, lease.is_trial) == (True, True)
+    assert str(find_servername().servername) == server.servername
+
+
+def test_a_trial_that_ends_in_the_open_window_is_replaced_by_a_license(
+    begin, trial, sell, local_license
+):
+    dialog = begin(lease := checkout("F", **trial), SKETCH)
+    local_license.move_clock(days=31)
+    page = reach(dialog, State.LEASE, "has ended")
+    assert page.heading == "Sketch has no license"
+    assert reach(dialog, State.LEASE, "Action.BUY").default is Action.BUY
+    dialog.press(Action.PASTE, sell())
+    reach(dialog, State.THANKS, "ready to use")
+    assert lease.valid
+
+
+@pytest.mark.parametrize("reacquire, words", [("auto", "as you use it"), ("never", "does not try")])
+def test_a_lost_seat_says_why_and_the_user_can_queue(begin, server, reacquire, words):
+    server.options.write_text("TIMEOUTALL 2\n")
+    lease = checkout("F", servers=server.start().servername, reacquire=reacquire)
+    lease.touch()
+    dialog = begin(lease, SKETCH)
+    page = reach(dialog, State.LEASE, "not used for a while")
+    assert words in page.status
+    assert_no_sale(page)
+    wait_until(lambda: server.pool()["in_use"] == 0, "the seat is free")
+    server.take(taken := new_id())
+    with lease.busy():
+        dialog.press(Action.RETRY)
+        reach(dialog, State.QUEUED, "pc7")
+        reach(dialog, State.QUEUED, "number 1 of 1")
+        server.give_back(taken)
+        reach(dialog, State.LEASE, "from your server")
+        assert lease.valid
+
+
+def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(begin, server):
+    with Client(server.start().servername) as client:
+        dialog = begin(lease := client.checkout("F", ttl=1))
+        user = server.pool()["holders"][0]["holder"]["user"]
+        assert server.command("remove", "F", user, "--force").returncode == 0
+        page = reach(dialog, State.LEASE, "has taken back")
+        assert "does not try" in page.status
+        assert page.text == "Your administrator has taken back your license for F."
+        dialog.press(Action.RETRY)
+        reach(dialog, State.LEASE, "from your server")
+        assert (lease.valid, server.pool()["in_use"]) == (True, 1)
+
+
+def test_a_shared_seat_has_a_window_too(begin, server):
+    reach(begin(seat("F", servers=server.start().servername)), State.LEASE, server.servername)
+
+
+def test_after_a_trial_without_a_license_file_only_a_server_is_offered(begin, trial, local_license):
+    del trial["license_file"]
+    checkout("F", **trial).checkin()
+    local_license.move_clock(days=31)
+    page = reach(begin("F", Product("Sketch", activate=print), **trial), State.NO_LICENSE)
+    assert set(page.buttons) == {Action.HELP, Action.USE_SERVER, Action.CANCEL}
+
+
+NOON = datetime(2030, 1, 10, 12, 7).astimezone()
+
+
+@pytest.mark.parametrize(
+    "hours, last_day, until, shown",
+    [
+        (0, None, None, []),
+        (3, None, None, ["Thursday, 2030-01-10 15:00"]),
+        (24, None, None, ["Thursday, 2030-01-10", "Friday, 2030-01-11 12:00"]),
+        (24, None, NOON.replace(hour=23, minute=59, second=59), ["Friday, 2030-01-11 12:00"]),
+        (24, date(2030, 1, 8), None, []),
+    ],
+)
+def test_the_days_of_a_loan_end_at_its_limit(hours, last_day, until, shown):
+    assert list(map(format_end, list_loan_ends(NOON, hours * 3600, last_day, until))) == shown

@@ -1,0 +1,36 @@
+"""``overloaded``: the node refuses requests for lack of capacity."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import uuid
+
+import pytest
+
+from fakeserver import FakeTriad
+from tests.integration.fakeserver.faults.outside import answers, take
+from tests.support.probing import ASKED, LIMIT_S
+
+pytestmark = pytest.mark.real
+
+
+@pytest.mark.parametrize("code", [503, 429])
+def test_an_overloaded_node_says_when_to_retry(triad: FakeTriad, code: int) -> None:
+    """F, overloaded; protocol: -106 with Retry-After, rounded up. Status requests are answered."""
+    triad.primary.overloaded(1.5, status=code)
+    connection = http.client.HTTPConnection(triad.primary.host, triad.primary.port, timeout=LIMIT_S)
+    connection.request("PUT", f"/v1/checkouts/{uuid.uuid4()}", body=json.dumps(ASKED))
+    reply = connection.getresponse()
+    problem = json.loads(reply.read())
+    connection.close()
+    assert (reply.status, reply.headers["Retry-After"]) == (code, "2")
+    assert (problem["type"], problem["status"], problem["code"]) == (
+        "urn:palclient:problem:overloaded",
+        code,
+        -106,
+    )
+    assert answers(triad.primary)
+    assert triad.wait_for_master(LIMIT_S) is triad.primary
+    triad.heal()
+    assert take(triad.primary)[0] == 201

@@ -1,0 +1,46 @@
+"""A program F on a server's seat, whose user subscribes to the module G."""
+# ruff: noqa: F811 - fixtures
+
+from datetime import timedelta
+
+import pytest
+
+from palclient.client.local.license import read_today
+from palclient.dialog.states import Action
+from palclient.issuing import Feature
+from tests.support.dialogs import environ, server, set_site, sign  # noqa: F401
+from tests.support.virtual.subscriber_window import UNPAID, day, facts, read_window
+from tests.support.virtual.subscribers import DAY, computer  # noqa: F401
+
+pytestmark = pytest.mark.real
+
+
+@pytest.fixture(autouse=True)
+def subscription(computer, server, tmp_path):
+    """The module has three more days, and the card has failed."""
+    seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
+    set_site(tmp_path, sign(server, computer.local, seats).servername)
+    computer.shop = lambda _: computer.local.issue("G", days=3)
+    computer.activate()
+    computer.fail(UNPAID)
+
+
+def test_the_user_is_warned_and_try_again_renews_the_module(computer):
+    program = computer.start()
+    assert len(computer.reminders) == 1
+    page, seat = program.window.page, program.lease.grant.id
+    assert (page.heading, page.default) == ("Your license for G ends in 4 days", Action.RENEW)
+    computer.shop = lambda _: computer.local.issue("G", days=30)
+    program.press(Action.RETRY)
+    assert (program.window.page.icon, len(computer.calls)) == ("success", 2)
+    assert (program.lease.is_local, program.lease.grant.id) == (False, seat)
+    # The site's own license ends too, which is for its administrator to deal with.
+    program.dismiss()
+    computer.wait(DAY, step=DAY)
+    assert len(computer.reminders) == 1
+
+
+def test_the_license_window_names_the_module_and_still_lends_the_seat(computer):
+    page = read_window(computer)
+    assert facts(page).get("G works until:") == str(day(3))
+    assert (page.field.action, page.offers[0]) == (Action.BORROW, Action.RENEW)

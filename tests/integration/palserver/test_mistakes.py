@@ -1,0 +1,397 @@
+"""The slips of an ordinary year: none takes a seat, or gives one away, in silence."""
+
+import json
+import os
+import signal
+import socket
+import sqlite3
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+
+from palclient import Client, TriadUnavailable, cli
+from palclient.errors import ConfigError
+from palclient.licenses.file.signing import new_key, write_key
+from palserver import cli as server_cli
+from palserver.cli import run
+from palserver.process import Server
+from palserver.site import machine
+from palserver.site.loaded_files import read_files
+from palserver.site.settings import Settings
+from palserver.state.admin_channel import send_command
+from palserver.store.seat_file import SeatFile
+from tests.support.licenses import signed
+from tests.support.privileges import as_nobody, open_folder
+from tests.support.processes import LIMIT_S, wait_until
+from tests.support.servers import DAY_S, HOST, PalServer
+from tests.support.systems import needs_linux, needs_posix
+
+pytestmark = pytest.mark.real
+
+PUBLISHER, OWN = new_key(), new_key()
+
+
+def warnings(server):
+    """Return the texts of the status as one, after comparing their number with the metric."""
+    texts = []
+
+    def agree():
+        texts[:] = [each["text"] for each in server.status()["warnings"]]
+        return f"palserver_warnings {len(texts)}.0" in server.ask("GET", "/metrics").body
+
+    wait_until(agree, "status and metrics agree")
+    assert str(server.license.parent) not in str(texts)
+    return " ".join(texts)
+
+
+def issue(server, *lines, key=PUBLISHER):
+    """Return a signed license. A line is given without its vendor: ``FEATURE F 1.0 ...``."""
+    head = f"SERVER {HOST} ANY {server.port} KEY={OWN.public.hex()}\nVENDOR {server.vendor}"
+    words = [line.split(" ", 2) for line in lines]
+    return signed(
+        key, head, *(f"{kind} {name} {server.vendor} {rest}" for kind, name, rest in words)
+    )
+
+
+def key_flags(server):
+    """Write the server's key."""
+    write_key(str(path := server.license.with_name("server.pem")), OWN)
+    return "--server-key", path
+
+
+@pytest.fixture
+def command(server, capsys):
+    """Run a command of palserver in this process; return its exit code and all that it says."""
+
+    def execute(*words):
+        capsys.readouterr()
+        code = server_cli.main([*map(str, words), "--state-dir", str(server.state)])
+        return code, "".join(capsys.readouterr())
+
+    return execute
+
+
+@pytest.fixture
+def lint(capsys):
+    """The same for ``palclient license lint``."""
+
+    def execute(*words):
+        capsys.readouterr()
+        return cli.main(["license", "lint", *map(str, words)]), "".join(capsys.readouterr())
+
+    return execute
+
+
+def test_a_reread_that_would_take_seats_is_refused(server, command):
+    """``check`` agrees, and a warning lasts while such a file is on disk."""
+    good = issue(server, "FEATURE F 1.0 permanent 3")
+    server.license.write_text(good)
+    flags = key_flags(server)
+    server.start(*flags)
+    slips = {
+        "has ended": issue(server, "FEATURE F 1.0 1-jan-2020 3"),
+        "has not started": issue(server, "FEATURE F 1.0 permanent 3 START=1-jan-2999"),
+        "do not license it": issue(server, "INCREMENT G 1.0 permanent 1"),
+        "no valid line for version 1.0": issue(server, "FEATURE F 0.9 permanent 3"),
+        "the same key": issue(server, "FEATURE F 1.0 permanent 3", key=new_key()),
+        "lose the publisher's signature": good.partition("    SIGN")[0],
+    }
+    with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
+        lease = client.checkout("F", version="1.0", timeout=LIMIT_S)
+        holder = server.pool()["holders"][0]["holder"]["user"]
+        for cause, text in slips.items():
+            server.license.write_text(text)
+            for words in (["reread"], ["check", "--license", server.license, *flags]):
+                code, said = command(*words)
+                assert code == 2, cause
+                assert all(each in said for each in (cause, f"{holder}@", "lose F", "--force"))
+            assert "would not start the same server" in warnings(server)
+            client.checkout("F", version="1.0", timeout=LIMIT_S).checkin()
+        server.license.write_text(good)
+        wait_until(lambda: not warnings(server), "the warning ends")
+        server.license.write_text(slips["the same key"])
+        code, said = command("reread", "--force")
+        assert (code, "Changed: F: now signed by" in said, warnings(server)) == (0, True, "")
+        assert server.pool()["in_use"] == lease.grant.count
+
+
+def test_without_holders_only_what_locks_all_out_is_refused(server, command):
+    """The change is printed, and a preview makes none."""
+    server.license.write_text(good := issue(server, "FEATURE F 1.0 permanent 3"))
+    server.start(*key_flags(server))
+    for text in (issue(server, "FEATURE F 1.0 1-jan-2020 3"), good.partition("    SIGN")[0]):
+        server.license.write_text(text)
+        assert command("reread")[0] == 2
+    server.license.write_text(issue(server, "FEATURE G 2.0 permanent 1"))
+
+    preview = send_command(server.state, "reread", preview=True)
+    assert (len(preview["changes"]), preview["problems"], server.pool()["total"]) == (2, [], 3)
+    code, said = command("reread")
+    assert code == 0
+    assert "Changed: F: from 3 seats (version 1.0, permanent) to no seats." in said
+    assert "Changed: G: from no seats to 1 seat (version 2.0, permanent)." in said
+
+
+def test_a_certificate_that_locks_clients_out_is_refused(server, command, tmp_path):
+    """One name in common is enough, also through a wildcard."""
+    authority, pem, now = trustme.CA(), tmp_path / "tls.pem", datetime.now(UTC)
+
+    def install(*names, **dates):
+        authority.issue_cert(*names, **dates).private_key_and_cert_chain_pem.write_to_path(pem)
+
+    install("lic1.corp.example", HOST)
+    server.start("--tls-cert", pem)
+    for names, dates, words in (
+        ([HOST], {"not_after": now - timedelta(days=2)}, "expired on"),
+        ([HOST], {"not_before": now + timedelta(days=2)}, "not valid before"),
+        (["www.corp.example"], {}, "not for lic1.corp.example"),
+    ):
+        install(*names, **dates)
+        code, said = command("reread")
+        assert (code, words in said) == (2, True)
+    install("*.corp.example")
+    assert command("reread")[0] == 0
+
+
+def test_health_fails_only_without_a_valid_line(server):
+    """A full pool and a warning leave it alone; a renewal in the file prevents the warning."""
+    today = datetime.now(UTC)
+    last, first = (f"{today + timedelta(days=days):%d-%b-%Y}" for days in (5, 6))
+    server.write_license(F=f"{last} 1")
+    with server.license.open("a") as file:
+        end = f"{today + timedelta(days=90):%d-%b-%Y}"
+        print(f"INCREMENT F {server.vendor} 1.0 {end} 1 START={first} SIGN=01", file=file)
+    server.start(ahead_s=0).take()
+    assert (server.take().status, server.ask("GET", "/healthz").status) == (409, 200)
+    assert warnings(server) == ""
+    server.execute(f"ahead_s = {80 * DAY_S}")
+    assert ("expires" in warnings(server), server.ask("GET", "/healthz").status) == (True, 200)
+    server.execute(f"ahead_s = {92 * DAY_S}")
+    health = server.ask("GET", "/healthz")
+    assert (health.status, health.body) == (503, {"state": "unlicensed"})
+
+
+def test_a_warning_lasts_while_the_files_would_not_start_the_same_server(server, command, lint):
+    """It needs no reread to come or to go. All commands agree on the error."""
+    server.start().options.write_text("EXCLUDE F USR bob\n")
+    wait_until(lambda: f"{server.options.name}, line 1" in warnings(server), "the warning")
+    for code, said in (command("reread"), command("check", "--license", server.license)):
+        assert (code, f"{server.options}, line 1" in said) == (2, True)
+    code, said = lint(server.license)
+    assert (code, f"{server.options}, line 1" in said) == (1, True)
+    assert server.ask("GET", "/healthz").status == 200
+    server.options.write_text("EXCLUDE F USER bob\n")
+    wait_until(lambda: not warnings(server), "its end")
+    good = server.license.read_text()
+    server.license.write_text(good.replace(f"ANY {server.port}", "ANY 9"))
+    assert [command("reread")[0], command("reread")[0]] == [0, 0]
+    assert f"9@{HOST}, applies after a restart" in warnings(server)
+    server.license.write_text(good)
+    wait_until(lambda: not warnings(server), "its end")
+
+
+def test_check_refuses_a_port_that_run_refuses(server, command):
+    """It binds none."""
+    flags = "--listen", f"{HOST}:70000"
+    code, said = command("check", "--license", server.license, *flags)
+    assert (code, "no such port" in said, said) == (2, True, server.refused(*flags))
+
+
+def test_check_misses_the_key_that_the_server_has_found(server, command):
+    """A reread does not go on without it."""
+    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
+    _, key = key_flags(server)
+    server.start()
+    key.unlink()
+    for code, said in (command("reread"), command("check", "--license", server.license)):
+        assert (code, "server.pem: the key cannot be read" in said) == (2, True)
+
+
+def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, command):
+    """A restart does not forget it."""
+    server.options.write_text("EXCLUDE F USER bob\n")
+    server.start().options.rename(away := server.options.with_name("rules.old"))
+    words = f"{server.options.name} has vanished"
+    wait_until(lambda: words in warnings(server), "the warning")
+    assert words in command("reread")[1]
+    server.kill()
+    assert words in command("check", "--license", server.license)[1]
+    assert words in warnings(server.start())
+    away.rename(server.options)
+    assert (command("reread")[0], warnings(server)) == (0, "")
+    server.options.unlink()
+    assert (command("reread", "--force")[0], warnings(server)) == (0, "")
+
+
+@pytest.mark.parametrize("slip", ["txt", "capitals", "empty", "link"])
+def test_an_options_file_that_is_not_read_is_named(server, command, slip):
+    """No earlier run is needed for that. A comment says that no rules are wanted."""
+    path = server.options
+    if slip == "link":
+        if os.name == "nt":
+            pytest.skip("POSIX only: links")
+        path.symlink_to("nowhere")
+    else:
+        name = {"txt": f"{path.name}.txt", "capitals": path.name.upper(), "empty": path.name}[slip]
+        (path := path.with_name(name)).write_text("" if slip == "empty" else "EXCLUDE F USER b\n")
+        if slip == "capitals" and server.options.exists():
+            pytest.skip("this file system ignores case")
+    code, said = command("check", "--license", server.license)
+    assert (code, f"No rule is in force: {path.name}" in said) == (0, True)
+    path.unlink()
+    server.options.write_text("# none\n")
+    assert "Warning" not in command("check", "--license", server.license)[1]
+    assert not server.state.exists()
+
+
+def test_a_folder_and_a_file_are_served_together(server, command, lint, tmp_path):
+    """A client that checks signatures gets the seats of each, also of a later file."""
+    (folder := tmp_path / "orders").mkdir()
+    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3"))
+    (folder / "one.LIC").write_text(issue(server, "INCREMENT F 1.0 permanent 2 SN=1"))
+    (folder / "copy.dat").write_text((folder / "one.LIC").read_text())
+    (folder / "old.dat").write_text(issue(server, "FEATURE F 1.0 1-jan-2020 9", key=new_key()))
+    (folder / "._one.lic").write_bytes(b"\0\5")
+    (folder / "options.dat").write_text("EXCLUDE F USER bob\n")
+    server.start("--license", folder, *key_flags(server))
+    assert f"{folder / 'old.dat'}, line 3: This FEATURE line of F is not served" in server.log
+    assert (server.pool()["total"], warnings(server)) == (5, "")
+    (folder / "two.dat").write_text(issue(server, "INCREMENT G 1.0 permanent 1"))
+    result = json.loads(command("reread", "--json")[1])
+    assert (result["features"], len(result["licenses"])) == ({"F": 5, "G": 1}, 5)
+    with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
+        for feature, count in result["features"].items():
+            with client.checkout(feature, count=count, timeout=LIMIT_S) as lease:
+                assert lease.valid
+    (folder / "x.dat").write_text("SERVER far 0200DEADBEEF 27000\nVENDOR v\n")
+    wait_until(lambda: "x.dat, line 1" in warnings(server), "the warning")
+    check = "check", "--license", server.license, "--license", folder
+    for code, said in (command("reread"), command(*check), lint(server.license, folder)):
+        assert (code > 0, "for other servers" in said, "ask the publisher" in said) == (True,) * 3
+
+
+def test_no_flag_drops_a_file_in_silence(server, lint, tmp_path):
+    """The last one counts. A service gets the same flags."""
+    first, second = tmp_path / "first.opt", tmp_path / "second.opt"
+    for path in (first, second):
+        path.write_text("EXCLUDE F USER bob\n")
+    flags = "--options", first, "--options", second
+    assert "first.opt is not used" in lint(server.license, *flags)[1]
+    assert "first.opt is not used" in warnings(server.start(*flags))
+    words = list(map(str, ["--license", server.license, "--license", tmp_path, *flags]))
+    settings = run.settings_of(server_cli._parse(["run", *words, "--state-dir", str(tmp_path)]))
+    assert (len(settings.licenses), settings.options) == (2, second)
+    assert run.settings_of(server_cli._parse(["run", *run.flags_of(settings)])) == settings
+
+
+def test_a_missing_server_key_and_a_missing_signature_are_lasting_warnings(server):
+    """The line is served all the same, and the log says so."""
+    server.license.write_text(issue(server, "FEATURE F 1.0 permanent 3").partition(" \\")[0])
+    assert server.start().take().status == 201
+    assert all(words in warnings(server) for words in ("Add --server-key", "F is not signed"))
+    assert "has no signature. palserver serves the line" in server.log
+
+
+@pytest.mark.parametrize(
+    "host, wanted, is_warned",
+    [
+        ("lic1", None, True),
+        ("this_host", None, True),
+        ("127.0.0.1", "lic1", True),
+        ("lic1", "127.0.0.1:27000", False),
+        ("LocalHost", None, False),
+        ("127.0.0.1", None, False),
+    ],
+)
+def test_a_name_that_leads_to_loopback_is_warned_of(server, monkeypatch, host, wanted, is_warned):
+    """Debian gives a machine's own name the address 127.0.1.1."""
+    monkeypatch.setattr(socket, "gethostname", lambda: "lic1")
+    server.license.write_text(server.license.read_text().replace(HOST, host))
+    line = read_files(Settings(license=server.license, state_dir=server.state)).server
+    assert bool(machine.listen_alerts(line, wanted, ["127.0.1.1"])) == is_warned
+    assert not machine.listen_alerts(line, wanted, ["127.0.1.1", "192.0.2.7"])
+
+
+def test_the_status_shows_that_only_loopback_is_served(server):
+    """127.1 is no IP address by its form, and resolves to one."""
+    if os.name == "nt":
+        pytest.skip("POSIX only: short addresses")
+    assert "--listen 0.0.0.0" in warnings(server.start("--listen", "127.1"))
+
+
+@needs_linux("setresuid")
+def test_a_restore_by_root_names_the_owner(server):
+    """The advice is not to free space."""
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    with open_folder() as folder:
+        (folder / "license.dat").write_text(server.license.read_text())
+        SeatFile(folder).close()
+        inside = Server(Settings(license=folder / "license.dat", state_dir=folder))
+        read_files(inside._settings)  # imports what nobody may not read
+        with as_nobody(), pytest.raises(ConfigError, match=r"seats\.db belongs to root") as caught:
+            inside.run()
+    assert "space" not in str(caught.value)
+
+
+def test_a_newer_history_is_called_newer(server, command):
+    """Seats are served meanwhile."""
+    server.state.mkdir()
+    with closing(sqlite3.connect(server.state / "history.db")) as db:
+        db.execute("PRAGMA user_version = 99")
+    assert server.start().take().status == 201
+    assert "Install that version" in command("report")[1]
+    server.wait_for_log("a newer palserver has written it. Install that version")
+
+
+@needs_linux("prlimit")
+def test_users_are_told_of_a_full_disk(server):
+    """A single server has no quorum to lose."""
+    from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
+
+    prlimit(server.start().process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
+    wait_until(lambda: server.take().problem == "overloaded", "it only renews")
+    with Client(server.servername) as client, pytest.raises(TriadUnavailable) as caught:
+        client.checkout("F", timeout=3)
+    assert ("its disk" in str(caught.value), "quorum" in str(caught.value)) == (True, False)
+
+
+@needs_posix("SIGHUP, and moving an open file")
+def test_the_log_is_opened_again(server):
+    """As logrotate needs it."""
+    log = server.start().state / "debug.log"
+    log.rename(moved := log.with_name("moved.log"))
+    server.process.send_signal(signal.SIGHUP)
+    server.wait_for_log("Reread")
+    server.take(user="later")
+    server.wait_for_log("later")
+    assert ("later" in log.read_text(), "later" in moved.read_text()) == (True, False)
+
+
+def test_remove_takes_a_holder_as_status_prints_it(server, command):
+    """A user's own name may have an @."""
+    server.start()
+    users = ("ann", "pc1"), ("ann", "pc2"), ("bo@corp.example", "pc1")
+    ids = [server.take(user=user, host=host).body["id"] for user, host in users]
+    assert command("remove", "F", "ann@pc1") == (0, "Removed ann@pc1: 1 seat of F\n")
+    assert list(map(server.renews, ids)) == [False, True, True]
+    assert command("remove", "F", "bo@corp.example")[0] == 0
+    assert command("remove", "F", "ann@pc9")[0] == 1
+
+
+@needs_posix("units of systemd")
+def test_a_service_runs_as_an_account_of_a_domain(command):
+    """Another name is refused with the rule."""
+    assert "\nUser=svc@corp.example\n" in command("service", "--user", "svc@corp.example")[1]
+    assert "letters, digits or" in command("service", "--user", "a b%n")[1]
+
+
+def test_a_failure_in_reading_the_disk_does_not_end_the_server(tmp_path):
+    """It is a warning, and the log has its traceback."""
+    with PalServer(tmp_path) as server:
+        server.start(ahead_s=0).execute("palserver.site.license_sources.judge_files = None")
+        server.write_license(F="permanent 4")
+        wait_until(lambda: "cannot be read: TypeError" in warnings(server), "the warning")
+        assert (server.take().status, server.pool()["total"]) == (201, 3)

@@ -1,0 +1,56 @@
+"""The servers that the suite runs against. Each serves `FEATURES` and `OPTIONS`, with `TTL_S`."""
+
+import pytest
+
+from fakeserver import FakeTriad
+from tests.integration.protocol.site import FEATURES, OPTIONS, TTL_S, master, standby  # noqa: F401
+from tests.support.etcd.cluster import ETCD, Cluster
+from tests.support.etcd.triad import Triad
+from tests.support.processes import LIMIT_S
+from tests.support.servers import PalServer, Wire
+
+
+def fakeserver(folder):
+    """Yield the master and a standby of a fake triad."""
+    lines = [f"SERVER 127.0.0.1 ANY {port}" for port in (27000, 27001, 27002)] + ["VENDOR acme"]
+    lines[0] += " PRIMARY_IS_MASTER"
+    lines += [f"FEATURE {name} acme 1.0 {rest}" for name, rest in FEATURES.items()]
+    files = {"license_file": folder / "license.dat", "options_file": folder / "acme.opt"}
+    files["license_file"].write_text("\n".join([*lines, ""]))
+    files["options_file"].write_text(OPTIONS)
+    with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.3, ttl_s=TTL_S) as triad:
+        yield Wire(triad.wait_until_serving(LIMIT_S).port), Wire(triad.tertiary.port)
+        assert triad.wait_for_master(LIMIT_S) is triad.primary
+        assert [node.last_words for node in triad.nodes] == [""] * 3
+
+
+def palserver(folder):
+    """Yield a single server, and no standby."""
+    with PalServer(folder) as server:
+        server.write_license(**FEATURES)
+        server.options.write_text(OPTIONS)
+        yield server.start("--ttl", TTL_S), None
+    assert "Traceback" not in server.log
+
+
+def etcd(folder):
+    """Yield the master and a standby of a palserver triad."""
+    with Cluster(folder, 1) as cluster, Triad(folder, cluster, "--ttl", TTL_S) as triad:
+        triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3", **FEATURES)
+        for node in triad.nodes:
+            (node.folder / f"{triad.vendor}.opt").write_text(OPTIONS)
+        triad.start(triad.primary, triad.nodes[2])
+        yield triad.start(triad.nodes[1]), triad.nodes[2]
+
+
+ON_ETCD = [
+    pytest.mark.slow,
+    pytest.mark.timeout(420),
+    pytest.mark.skipif(not ETCD, reason="needs etcd: make test-triad"),
+]
+
+
+@pytest.fixture(scope="module", params=[fakeserver, palserver, pytest.param(etcd, marks=ON_ETCD)])
+def nodes(request, tmp_path_factory):
+    """The master, and a standby or None."""
+    yield from request.param(tmp_path_factory.mktemp("site"))

@@ -1,0 +1,848 @@
+"""Test the transport against correct and faulty servers, over real sockets on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gc
+import os
+import select
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from unittest.mock import Mock
+
+import pytest
+
+import palclient
+from palclient.core.flow import Answered, Failed, HttpRequest, Outcome
+from palclient.platforms.clock import monotonic
+from palclient.runtime import event_loop
+from palclient.transport import AnyExchange
+from palclient.transport.dial import is_self_connected
+from palclient.transport.exchange import Transport
+from palclient.transport.messages import USER_AGENT, format_authority
+from palclient.transport.pool import IDLE_LIMIT_S, IDLE_PER_NODE, SURPLUS_S
+from palclient.transport.resolver import Address, Resolve, Resolver
+from palclient.transport.wakeup import Wakeup
+from palclient.values import replace
+from tests.support import faulty_servers, systems
+from tests.support.failed_responses import ENDINGS
+from tests.support.processes import wait_until
+from tests.support.transport.calls import (
+    LONG_S,
+    answered,
+    ask,
+    call_to,
+    failed,
+)
+
+SHORT_S = 0.4
+TURNS = 9000  # bound of each loop in a test
+GROWING_S = (SHORT_S, 2.0, 8.0, 30.0)
+"""Deadlines that are to pass at a certain step of a call. A busy machine may not get that far."""
+
+needs_linux = systems.needs_linux("dropping connection requests when the queue is full")
+needs_descriptors = systems.needs_linux("counting descriptors in /proc")
+GET = HttpRequest(method="GET", target="/v1/status")
+
+
+def resolve_to(addresses: tuple[Address, ...]) -> Resolve:
+    """Build a resolver that returns these addresses for every name."""
+    return lambda _host, _flags: addresses
+
+
+@pytest.fixture(params=["threads", "event loop"])
+def _each_runner(request, monkeypatch):
+    async def on_a_loop(flow, transport):
+        return await event_loop.run(flow, transport)
+
+    if request.param == "event loop":
+        monkeypatch.setitem(globals(), "run", lambda *each: asyncio.run(on_a_loop(*each)))
+
+
+on_each_runner = pytest.mark.usefixtures("_each_runner")
+
+
+def advance_until(exchange: AnyExchange, is_enough: Callable[[], bool]) -> Answered | Failed | None:
+    """Advance one exchange manually until it ends or a condition holds."""
+    for _ in range(TURNS):
+        end = exchange.advance(monotonic())
+        if end is not None or is_enough():
+            return end
+        Wakeup().wait(0.005)
+    raise AssertionError("neither ended nor enough")
+
+
+def open_descriptors() -> int:
+    """Return the number of open descriptors of this process."""
+    # Path.iterdir would open one more descriptor.
+    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208
+
+
+def open_connections(transport: Transport) -> int:
+    """Return the number of sockets that the transport owns, including idle ones."""
+    return len(transport.connections._all)
+
+
+def wait_closed(transport):
+    """Wait until the workers have closed every connection."""
+    wait_until(lambda: not open_connections(transport), "all connections are closed")
+
+
+@pytest.fixture
+def transport() -> Iterator[Transport]:
+    """Yield a transport that must own nothing once closed."""
+    transport = Transport()
+    yield transport
+    transport.close()
+    wait_closed(transport)
+
+
+# --------------------------------------------------------------------- how a call can end, one each
+
+
+@pytest.mark.parametrize(
+    "behave,outcome,words", ENDINGS, ids=[behave.__name__ for behave, _, _ in ENDINGS]
+)
+@on_each_runner
+def test_each_invalid_reply_has_its_outcome_and_reason(
+    transport: Transport, behave: faulty_servers.Behaviour, outcome: Outcome, words: str
+) -> None:
+    """Protocol page, "Problems", last row: an invalid reply is listed with its reason.
+
+    Replies are limited to 4 MiB.
+    """
+    faulty_servers.skip_if_unavailable(behave)
+    with faulty_servers.Server(behave) as server:
+        end = failed(transport, call_to(server.port))
+    assert (end.call_id, end.outcome, end.sent) == (7, outcome, True)
+    assert words in end.detail
+    wait_closed(transport)
+
+
+SLOW = [
+    faulty_servers.is_silent,
+    faulty_servers.drips,
+    faulty_servers.drips_its_head,
+    faulty_servers.says_continue_for_ever,
+]
+
+
+@pytest.mark.parametrize("behave", SLOW, ids=[behave.__name__ for behave in SLOW])
+@on_each_runner
+def test_slow_bytes_do_not_extend_the_deadline(
+    transport: Transport, behave: faulty_servers.Behaviour
+) -> None:
+    """The read loop checks the deadline of the call.
+
+    A byte from time to time does not extend it.
+    """
+    with faulty_servers.Server(behave) as server:
+        for answer_s in GROWING_S:
+            call = call_to(server.port, answer_s=answer_s)
+            if (end := failed(transport, call)).sent:
+                break
+    assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, True)
+    assert end.now >= call.answer_by
+    wait_closed(transport)
+
+
+@on_each_runner
+def test_a_refused_connection_has_the_systems_message_and_is_unsent(
+    transport: Transport,
+) -> None:
+    """Protocol page, "Who answers what": a request that was never sent may go to the next node."""
+    with faulty_servers.closed_port() as port:
+        end = failed(transport, call_to(port))
+    assert (end.outcome, end.sent) == (Outcome.REFUSED, False)
+    assert "errno" in end.detail
+
+
+@needs_linux
+@on_each_runner
+def test_a_node_that_drops_syns_is_abandoned_at_connect_by(
+    transport: Transport,
+) -> None:
+    """Contract of a call: TIMED_OUT when it is not connected by ``connect_by``."""
+    with faulty_servers.deaf_port() as port:
+        call = call_to(port, connect_s=SHORT_S)
+        end = failed(transport, call)
+    assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, False)
+    assert call.connect_by <= end.now
+    wait_closed(transport)
+
+
+@pytest.mark.parametrize(
+    "behave",
+    [
+        faulty_servers.answers_in_chunks,
+        faulty_servers.answers_until_the_end,
+        faulty_servers.says_close,
+        faulty_servers.is_a_web_page,
+        faulty_servers.redirects,
+    ],
+)
+@on_each_runner
+def test_any_complete_http_reply_is_returned(
+    transport: Transport, behave: faulty_servers.Behaviour
+) -> None:
+    """The transport checks only HTTP; the flow interprets the reply.
+
+    Examples are a web page, a redirect, which is not followed, and an old server.
+    """
+    with faulty_servers.Server(behave) as server:
+        end = answered(transport, call_to(server.port))
+        assert len(server.requests) == 1
+    assert (end.status, end.content_type, end.body) in {
+        (200, "", b'{"a":1}'),
+        (200, "", b'{"old":true}'),
+        (200, "application/json", b'{"good":true}'),
+        (200, "text/html; charset=utf-8", b"<html>Hello!</html>"),
+        (302, "", b""),
+    }
+
+
+# ------------------------------------------------------------------------------ keeping connections
+
+
+def test_a_connection_is_reused(transport: Transport) -> None:
+    """A checkout at a known master is one request if connected."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        for _ in range(5):
+            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+        assert len(server.visits) == 1
+        transport.drop_connections()
+        answered(transport, call_to(server.port))
+        assert len(server.visits) == 2
+
+
+def test_a_request_that_may_be_held_gets_a_new_connection(transport: Transport) -> None:
+    """An idle one may be dead, and would look like a node that holds it."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        answered(transport, call_to(server.port))
+        answered(transport, replace(call_to(server.port), may_be_held=True))
+        assert len(server.visits) == 2
+
+
+@pytest.mark.parametrize(
+    "behave", [faulty_servers.says_close, faulty_servers.answers_until_the_end]
+)
+def test_a_connection_marked_close_is_not_reused(
+    transport: Transport, behave: faulty_servers.Behaviour
+) -> None:
+    """RFC 9112, 9.3: no request follows ``Connection: close`` or a reply in HTTP/1.0."""
+    with faulty_servers.Server(behave) as server:
+        answered(transport, call_to(server.port))
+        wait_closed(transport)
+
+
+def test_a_connection_idle_beyond_the_limit_is_not_reused(transport: Transport) -> None:
+    """Some networks drop idle connections silently; a request on one would reach its deadline."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        answered(transport, call_to(server.port))
+        key = ("127.0.0.1", server.port)
+        assert transport.connections.take(key, monotonic() + IDLE_LIMIT_S) is None
+        wait_closed(transport)
+
+
+def test_a_client_at_rest_keeps_one_connection(
+    transport: Transport,
+) -> None:
+    """Bounds: after a failover, clients must not keep connections to the former master."""
+    stack = transport.connections
+    with (
+        faulty_servers.Server(faulty_servers.answers) as one,
+        faulty_servers.Server(faulty_servers.answers) as other,
+    ):
+        answered(transport, call_to(one.port))
+        answered(transport, call_to(other.port))
+        warm = stack.take(("127.0.0.1", other.port), monotonic())
+        assert warm is not None
+        stack.keep(warm, monotonic() + SURPLUS_S)
+        assert list(stack._all) == [warm]
+
+
+@on_each_runner
+def test_a_request_after_close_leaves_no_connection_open(transport: Transport) -> None:
+    """Closing a client gives up a pending checkout after the idle connections were closed."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        transport.close()
+        answered(transport, call_to(server.port))
+        wait_closed(transport)
+
+
+def test_calls_that_may_be_held_leave_one_connection(transport):
+    """Each needs a new one. If they added up, each failover would leave some at the standbys."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        for _ in range(5):
+            answered(transport, replace(call_to(server.port), may_be_held=True))
+        assert (len(server.visits), open_connections(transport)) == (5, 1)
+
+
+def test_idle_connections_are_bounded_and_the_most_recent_is_reused(transport):
+    """Here all are in use at once."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        pool, key, used = transport.connections, ("127.0.0.1", server.port), []
+        for _ in range(IDLE_PER_NODE + 3):
+            answered(transport, call_to(server.port))
+            used.append(pool.take(key, monotonic()))
+        now = monotonic()
+        for each in used:
+            pool.keep(each, now)
+        assert open_connections(transport) == IDLE_PER_NODE
+        taken = pool.take(key, now)
+        assert taken is used[IDLE_PER_NODE - 1]
+        transport.connections.close(taken)
+
+
+def test_a_busy_connection_is_closed_after_all_were_dropped(
+    transport: Transport,
+) -> None:
+    """After a sleep, all connections are dropped.
+
+    This includes a connection whose reply is just arriving.
+    """
+    are_dropped = threading.Event()
+
+    def answers_late(visit: faulty_servers.Visit) -> None:
+        while visit.read_request():
+            are_dropped.wait(LONG_S)
+            visit.send(faulty_servers.GOOD)
+
+    with faulty_servers.Server(answers_late) as server:
+        exchange = transport.exchange(call_to(server.port), Wakeup())
+        advance_until(exchange, server.was_asked.is_set)
+        transport.drop_connections()
+        are_dropped.set()
+        assert isinstance(advance_until(exchange, lambda: False), Answered)
+        wait_closed(transport)
+
+
+@on_each_runner
+def test_a_closed_idle_connection_causes_no_failure(
+    transport: Transport,
+) -> None:
+    """Protocol page: a reused connection that fails before the first byte is replaced.
+
+    The request is sent again to the same node, and the failure does not count as an attempt.
+    """
+    with faulty_servers.Server(faulty_servers.answers_once) as server:
+        for _ in range(5):
+            answered(transport, call_to(server.port))
+        assert len(server.visits) == 5
+
+
+@on_each_runner
+def test_a_request_that_breaks_a_reused_connection_is_repeated_on_a_new_one(
+    transport: Transport,
+) -> None:
+    """The same, but the server closes after it got the request."""
+
+    def breaks_at_the_second_request(visit: faulty_servers.Visit) -> None:
+        visit.read_request()
+        visit.send(faulty_servers.GOOD)
+        visit.read_request()
+
+    with faulty_servers.Server(breaks_at_the_second_request) as server:
+        answered(transport, call_to(server.port))
+        second = answered(transport, call_to(server.port))
+        assert (len(server.visits), len(server.requests)) == (2, 3)
+    assert second.body == b'{"good":true}'
+
+
+def test_a_request_sent_on_a_broken_connection_stays_sent_after_a_refusal(
+    transport: Transport,
+) -> None:
+    """``sent`` is False only if no byte was sent; here the first connection had accepted some."""
+    served = threading.Event()
+
+    def serve_one(listener: socket.socket) -> None:
+        sock, _ = listener.accept()
+        visit = faulty_servers.Visit(sock, idle_server, 0)
+        visit.read_request()
+        visit.send(faulty_servers.GOOD)
+        visit.read_request()
+        listener.close()
+        visit.reset()
+        served.set()
+
+    idle_server = faulty_servers.Server(faulty_servers.is_silent)  # only records the visit
+    with idle_server:
+        listener = socket.create_server(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        thread = threading.Thread(target=serve_one, args=(listener,))
+        thread.start()
+        answered(transport, call_to(port))
+        end = failed(transport, call_to(port))
+        assert served.wait(LONG_S)
+        thread.join(LONG_S)
+    assert (end.outcome, end.sent) == (Outcome.REFUSED, True)
+
+
+@on_each_runner
+def test_bytes_after_a_reply_are_not_the_next_reply(
+    transport: Transport,
+) -> None:
+    """A second reply to one request would be read as the reply to the next one.
+
+    That request may concern another lease.
+    """
+    with faulty_servers.Server(faulty_servers.answers_twice) as server:
+        for _ in range(3):
+            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+
+
+@on_each_runner
+def test_bytes_received_while_idle_are_not_the_next_reply(
+    transport: Transport,
+) -> None:
+    """The same, but the second reply arrives later."""
+    is_idle = threading.Event()
+
+    def answers_again_later(visit: faulty_servers.Visit) -> None:
+        visit.read_request()
+        visit.send(faulty_servers.GOOD)
+        is_idle.wait(LONG_S)
+        visit.send(faulty_servers.GOOD.replace(b"true", b"null"))
+        visit.wait_end()
+
+    with faulty_servers.Server(answers_again_later) as server:
+        answered(transport, call_to(server.port))
+        [idle] = transport.connections._all
+        is_idle.set()
+        select.select([idle.sock], [], [], LONG_S)
+        assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+        assert len(server.visits) == 2
+
+
+@pytest.mark.parametrize(
+    "beyond", [b"H", b"\r\n", faulty_servers.GOOD[:-3]], ids=["H", "CRLF", "head"]
+)
+def test_a_fragment_after_a_reply_does_not_spoil_the_next(transport, beyond):
+    """Bytes read together with the reply are no longer in the socket."""
+
+    def says_more(visit):
+        while visit.read_request():
+            visit.send(faulty_servers.GOOD + beyond)
+
+    with faulty_servers.Server(says_more) as server:
+        for _ in range(3):
+            assert answered(transport, call_to(server.port)).body == b'{"good":true}'
+
+
+def test_a_request_without_a_reply_on_a_reused_connection_is_not_repeated(
+    transport: Transport,
+) -> None:
+    """A request is repeated only after a failure, not after a timeout.
+
+    A node that hangs has received the request, and the deadline has passed.
+    """
+
+    def answers_then_hangs(visit: faulty_servers.Visit) -> None:
+        visit.read_request()
+        visit.send(faulty_servers.GOOD)
+        visit.read_request()
+        visit.wait_end()
+
+    for answer_s in GROWING_S:
+        with faulty_servers.Server(answers_then_hangs) as server:
+            answered(transport, call_to(server.port))
+            end = failed(transport, call_to(server.port, answer_s=answer_s))
+        if end.sent:
+            break
+    assert len(server.visits) == 1
+    assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, True)
+    assert end.detail.startswith("no answer within")
+
+
+@needs_descriptors
+def test_a_thousand_exchanges_leak_nothing() -> None:
+    """Bounds: one connection serves all calls; no descriptor and no object leaks."""
+    transport = Transport()
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        answered(transport, call_to(server.port))
+        gc.collect()
+        descriptors, objects = open_descriptors(), len(gc.get_objects())
+        for _ in range(1000):
+            answered(transport, call_to(server.port))
+        gc.collect()
+        server.requests.clear()
+        assert open_descriptors() == descriptors
+        assert len(gc.get_objects()) - objects < 100
+        assert len(server.visits) == 1
+    transport.close()
+    wait_closed(transport)
+
+
+@needs_descriptors
+@pytest.mark.parametrize(
+    "behave", [faulty_servers.is_silent, faulty_servers.drips, faulty_servers.never_stops]
+)
+def test_a_cancelled_call_closes_its_connection(
+    transport: Transport, behave: faulty_servers.Behaviour
+) -> None:
+    """Protocol page, Parking: a server drops a parked request when its connection closes."""
+    before = open_descriptors()
+    with faulty_servers.Server(behave) as server:
+        exchange = transport.exchange(call_to(server.port), Wakeup())
+        advance_until(exchange, server.was_asked.is_set)
+        exchange.cancel()
+        wait_closed(transport)
+        if behave is faulty_servers.is_silent:
+            assert server.saw_end.wait(LONG_S)
+    assert open_descriptors() == before
+
+
+def test_calls_on_one_thread_do_not_wait_for_each_other(transport: Transport) -> None:
+    """Run two exchanges in parallel: the second ends while the first is still open."""
+    with (
+        faulty_servers.Server(faulty_servers.is_silent) as silent,
+        faulty_servers.Server(faulty_servers.answers) as good,
+    ):
+        first = transport.exchange(call_to(silent.port), Wakeup())
+        advance_until(first, silent.was_asked.is_set)
+        assert answered(transport, call_to(good.port)).status == 200
+        assert first.advance(monotonic()) is None
+        first.cancel()
+
+
+# --------------------------------------------------------------------------------- names, addresses
+
+
+@on_each_runner
+def test_a_name_lookup_that_hangs_is_abandoned_at_the_deadline() -> None:
+    """A daemon thread resolves names; the deadline abandons it."""
+    gate = threading.Event()
+
+    def hangs(_host: str, _flags: int) -> tuple[Address, ...]:
+        gate.wait(LONG_S)
+        raise OSError(0, "released at the end of the test")
+
+    transport = Transport(resolve=hangs)
+    for connect_s in GROWING_S:
+        call = call_to(27000, host="lic1.example", connect_s=connect_s)
+        if "no time was left" not in (end := failed(transport, call)).detail:
+            break
+    gate.set()
+    assert (end.outcome, end.sent) == (Outcome.TIMED_OUT, False)
+    assert "lic1.example" in end.detail
+    assert call.connect_by <= end.now
+
+
+def test_a_finished_lookup_ends_the_wait_of_all_its_callers() -> None:
+    """One lookup per name at a time; its end wakes each caller."""
+    gate, asked = threading.Event(), []
+
+    def waits(host: str, _flags: int) -> tuple[Address, ...]:
+        asked.append(host)
+        gate.wait(LONG_S)
+        return ((socket.AF_INET, ("127.0.0.1", 0)),)
+
+    names = Resolver(waits)
+    first, second, third = Mock(), Mock(), Mock()
+    lookup = names.look_up("lic1.example", first)
+    assert names.look_up("lic1.example", second) is lookup
+    names.leave(names.look_up("lic1.example", third), third)
+    gate.set()
+    wait_until(
+        lambda: not lookup.running and first.nudge.called and second.nudge.called, "both are woken"
+    )
+    assert lookup.addresses
+    assert asked == ["lic1.example"] * 2, "one look-up for each address family"
+    assert not third.nudge.called, "a cancelled caller is not woken"
+
+
+@on_each_runner
+def test_an_unknown_name_has_the_resolvers_message() -> None:
+    """Protocol page, last row of "Problems": name unknown."""
+
+    def finds_no_name(_host: str, _flags: int) -> tuple[Address, ...]:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    end = failed(Transport(resolve=finds_no_name), call_to(27000, host="lic1.example"))
+    assert (end.outcome, end.sent, end.detail) == (
+        Outcome.NAME_UNKNOWN,
+        False,
+        "lic1.example: Name or service not known",
+    )
+
+
+def test_an_unexpected_resolver_error_ends_the_lookup() -> None:
+    """An unexpected exception goes to ``threading.excepthook``, and no caller hangs."""
+
+    def breaks(_host: str, _flags: int) -> tuple[Address, ...]:
+        raise ZeroDivisionError
+
+    reported = threading.Semaphore(0)
+    threading.excepthook, hook = lambda _: reported.release(), threading.excepthook
+    try:
+        end = failed(Transport(resolve=breaks), call_to(27000, host="lic1.example"))
+        # One for each address family.
+        assert all(reported.acquire(timeout=LONG_S) for _ in range(2))
+    finally:
+        threading.excepthook = hook
+    assert end.outcome is Outcome.NAME_UNKNOWN
+
+
+@pytest.mark.parametrize("host", ["a..b", "x" * 64 + ".example", "caf\u00e9..x"])
+def test_an_invalid_name_is_reported_as_unknown(host: str) -> None:
+    """For invalid labels, the resolver raises other errors than for unknown names."""
+
+    def strict(host: str, _flags: int) -> tuple[Address, ...]:
+        host.encode("idna")
+        raise AssertionError("not a bad name")
+
+    assert (
+        failed(Transport(resolve=strict), call_to(27000, host=host)).outcome is Outcome.NAME_UNKNOWN
+    )
+
+
+def test_known_addresses_are_used_while_the_resolver_is_slow(monkeypatch) -> None:
+    """Use the last working addresses while the resolver is slow."""
+    monkeypatch.setattr("palclient.transport.resolver.NAME_FRESH_S", LONG_S)
+    gate, asked = threading.Event(), []
+
+    def slower_each_time(host: str, _flags: int) -> tuple[Address, ...]:
+        asked.append(host)
+        if len(asked) > 2:
+            gate.wait(LONG_S)
+        return ((socket.AF_INET, ("127.0.0.1", 0)),)
+
+    transport = Transport(resolve=slower_each_time)
+    with faulty_servers.Server(faulty_servers.says_close) as server:
+        answered(transport, call_to(server.port, host="lic1.example"))
+        wait_until(lambda: not transport.names._running, "both address families are looked up")
+        answered(transport, call_to(server.port, host="lic1.example"))  # fresh, so no second lookup
+        assert len(asked) == 2
+        transport.names.expire("lic1.example")
+        answered(transport, call_to(server.port, host="lic1.example"))
+        wait_until(lambda: len(asked) == 4, "the name is looked up again")
+        assert transport.names._running["lic1.example"].running == 2
+    gate.set()
+
+
+@on_each_runner
+def test_addresses_are_tried_in_turn_and_the_working_one_first_next_time() -> None:
+    """An address that refuses costs one round trip, once."""
+    good, bad = (socket.AF_INET, ("127.0.0.1", 0)), (socket.AF_INET, ("127.0.0.2", 0))
+    transport = Transport(resolve=lambda _host, _flags: (bad, good))
+    with faulty_servers.Server(faulty_servers.says_close) as server:
+        answered(transport, call_to(server.port, host="lic1.example"))
+        assert transport.names.known("lic1.example") == (good, bad)
+        answered(transport, call_to(server.port, host="lic1.example"))
+        assert len(server.visits) == 2
+    end = failed(transport, call_to(server.port, host="lic1.example"))
+    assert end.outcome is Outcome.REFUSED
+    assert end.detail.startswith("127.0.0.1: ")
+    assert "; 127.0.0.2: " in end.detail
+
+
+def test_a_refusal_outranks_other_failures(monkeypatch) -> None:
+    """A refusal is the most specific failure: a host exists, and no byte was sent."""
+    refuses, unreachable = ((socket.AF_INET, (host, 0)) for host in ("127.0.0.1", "127.0.0.2"))
+
+    def connect(address, *_, **_more):
+        raise OSError(errno.ECONNREFUSED if address[0] == "127.0.0.1" else errno.ENETUNREACH, "no")
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    for order in ((refuses, unreachable), (unreachable, refuses)):
+        transport = Transport(resolve=resolve_to(order))
+        with faulty_servers.closed_port() as port:
+            end = failed(transport, call_to(port, host="lic1.example"))
+        assert (end.outcome, end.sent) == (Outcome.REFUSED, False)
+        assert "127.0.0.2: " in end.detail
+
+
+def test_addresses_of_one_family_do_not_wait_for_those_of_the_other() -> None:
+    """RFC 8305, 3: some resolvers never answer for IPv6, some never for IPv4."""
+    for silent in (socket.AF_INET6, socket.AF_INET):
+        gate = threading.Event()
+
+        def resolves_one(_host: str, family: int) -> tuple[Address, ...]:
+            if family == silent:  # noqa: B023 - called before the next turn
+                gate.wait(LONG_S)  # noqa: B023
+            return ((socket.AF_INET, ("127.0.0.1", 0)),)
+
+        transport = Transport(resolve=resolves_one)
+        with faulty_servers.Server(faulty_servers.answers) as server:
+            answered(transport, call_to(server.port, host="lic1.example"))
+            assert transport.names._running["lic1.example"].running == 1
+        gate.set()
+        transport.close()
+
+
+@needs_linux
+def test_a_good_address_behind_many_dead_ones_is_reached() -> None:
+    """RFC 8305, 5: a few addresses at a time, so that all have their turn in one attempt."""
+    hosts = [f"127.0.0.{number}" for number in range(2, 12)]
+    addresses = tuple((socket.AF_INET, (host, 0)) for host in (*hosts, "127.0.0.1"))
+    with faulty_servers.Server(faulty_servers.answers) as server, ExitStack() as dead:
+        for host in hosts:
+            dead.enter_context(faulty_servers.deaf_port(host, server.port))
+        for _ in range(5):  # a stall of this machine may take the last turn
+            with closing(Transport(resolve=resolve_to(addresses))) as transport:
+                end = ask(transport, call_to(server.port, host="lic1.example", connect_s=2.0))
+            if isinstance(end, Answered):
+                break
+    assert isinstance(end, Answered), end
+    assert transport.names.known("lic1.example")[0] == addresses[-1]
+
+
+@needs_linux
+def test_the_address_that_had_the_least_time_is_tried_first_next_time() -> None:
+    """Over a long path, the last of many addresses has no time to answer in the first attempt."""
+    addresses = tuple((socket.AF_INET, (f"127.0.0.{number}", 0)) for number in range(2, 5))
+    transport = Transport(resolve=resolve_to(addresses))
+    with faulty_servers.closed_port() as port, ExitStack() as dead:
+        for _, (host, _) in addresses:
+            dead.enter_context(faulty_servers.deaf_port(host, port))
+        end = failed(transport, call_to(port, host="lic1.example", connect_s=2.0))
+        assert end.outcome is Outcome.TIMED_OUT
+        assert transport.names.known("lic1.example") == (addresses[-1], *addresses[:-1])
+    transport.close()
+
+
+@needs_linux
+def test_a_silent_first_address_does_not_use_up_the_connect_time() -> None:
+    """The next address is tried beside it."""
+    bad, good = (socket.AF_INET, ("127.0.0.2", 0)), (socket.AF_INET, ("127.0.0.1", 0))
+    transport = Transport(resolve=lambda _host, _flags: (bad, good))
+    with (
+        faulty_servers.Server(faulty_servers.answers) as server,
+        faulty_servers.deaf_port("127.0.0.2", server.port),
+    ):
+        call = call_to(
+            server.port,
+            host="lic1.example",
+        )
+        assert answered(transport, call).status == 200
+    transport.close()
+
+
+@needs_linux
+def test_a_self_connection_is_detected() -> None:
+    """On loopback, a request to a free ephemeral port can connect to itself.
+
+    Kept open, the connection would hold the port of a node that wants to restart.
+    """
+    with faulty_servers.closed_port() as port:
+        pass
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", port))
+        sock.connect(("127.0.0.1", port))
+        assert is_self_connected(sock)
+    with (
+        faulty_servers.Server(faulty_servers.is_silent) as server,
+        socket.create_connection(("127.0.0.1", server.port)) as sock,
+    ):
+        assert not is_self_connected(sock)
+
+
+@pytest.mark.skipif(not socket.has_ipv6, reason="no IPv6 in this Python")
+def test_ipv6_works_and_is_written_in_brackets(transport: Transport) -> None:
+    """RFC 9110, 7.2: the Host header has an IPv6 address in brackets."""
+    try:
+        server = faulty_servers.Server(faulty_servers.answers, host="::1")
+    except OSError:
+        pytest.skip("this machine has no ::1")
+    with server:
+        answered(transport, call_to(server.port, host="::1"))
+        assert f"Host: [::1]:{server.port}\r\n".encode() in server.requests[0]
+
+
+# -------------------------------------------------------------------------------------- the request
+
+
+def test_the_request_has_only_the_required_headers(transport) -> None:
+    """RFC 9112 and the protocol page: JSON requests; JSON or problem details as replies."""
+    request = HttpRequest(
+        method="PUT",
+        target="/v1/checkouts/x",
+        body=b"{}",
+        headers=(("After-Term", "7"),),
+    )
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        for each in (request, GET, HttpRequest(method="POST", target="/v1/returns")):
+            answered(transport, call_to(server.port, each))
+    put, get, post = server.requests
+    assert put.split(b"\r\n") == [
+        b"PUT /v1/checkouts/x HTTP/1.1",
+        b"Host: 127.0.0.1:%d" % server.port,
+        f"User-Agent: {USER_AGENT}".encode(),
+        b"Accept: application/json, application/problem+json",
+        b"Sec-Palclient: 1",
+        b"After-Term: 7",
+        b"Content-Type: application/json",
+        b"Content-Length: 2",
+        b"",
+        b"{}",
+    ]
+    assert b"Content" not in get
+    assert b"Content-Length: 0\r\n" in post
+
+
+def test_the_user_agent_contains_the_version() -> None:
+    """Protocol, Requests."""
+    assert f"palclient/{palclient.__version__}" == USER_AGENT
+
+
+def test_non_ascii_hosts_and_link_local_zones_are_encoded() -> None:
+    """RFC 5890 for names; RFC 6874: a zone is valid on this machine only."""
+    assert format_authority(call_to(1, host="lizenz\u00e9.example")) == "xn--lizenz-gva.example:1"
+    assert format_authority(call_to(1, host="fe80::1%eth0")) == "[fe80::1]:1"
+
+
+@pytest.mark.parametrize("target", ["/a\r\nX: y", "/a\nX: y", "/a\rb"])
+def test_a_line_break_cannot_be_injected_into_the_head(transport, target: str) -> None:
+    """RFC 9112, 11.1: a line break in a header value would start another request."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        assert not failed(
+            transport, call_to(server.port, HttpRequest(method="GET", target=target))
+        ).sent
+    assert not server.requests
+
+
+def test_a_request_larger_than_the_socket_buffers_is_sent_completely(transport: Transport) -> None:
+    """Requests have at most 64 KiB; the system may accept them in parts."""
+    body = b"x" * 8_000_000
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        answered(
+            transport,
+            call_to(server.port, HttpRequest(method="POST", target="/v1/returns", body=body)),
+        )
+        assert server.requests[0].endswith(body)
+
+
+# ------------------------------------------------------------------------------------- after a fork
+
+
+@systems.needs_posix("fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
+def test_a_forked_child_does_not_touch_its_parents_connection(
+    transport: Transport,
+) -> None:
+    """After fork, the child neither uses nor shuts down a socket."""
+    with faulty_servers.Server(faulty_servers.answers) as server:
+        answered(transport, call_to(server.port))
+        pid = os.fork()
+        if pid == 0:
+            with_status = 1
+            try:
+                transport.forget()
+                with_status = int(
+                    open_connections(transport) != 0
+                    or not isinstance(ask(transport, call_to(server.port)), Answered)
+                )
+                transport.close()
+            finally:
+                os._exit(with_status)
+        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+        answered(transport, call_to(server.port))
+        assert len(server.visits) == 2, "the child's own, and the parent's first one, still good"
+
+
+def test_the_clock_is_monotonic() -> None:
+    readings = [monotonic() for _ in range(1000)]
+    assert readings == sorted(readings)

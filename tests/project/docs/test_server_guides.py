@@ -1,0 +1,88 @@
+"""Follow the guides for publishers and administrators with a built wheel, outside the checkout."""
+
+import os
+import re
+import shutil
+from contextlib import ExitStack
+
+import pytest
+
+from palserver import cli
+from tests.support.guides import Reader, run_a_license_server, ship_an_application
+from tests.support.servers import Wire
+from tests.support.wheel_install import install, wheel  # noqa: F401
+from tools.markdown import ROOT
+
+pytestmark = pytest.mark.long
+
+BORROW_THE_UPGRADE = """
+import palclient
+with palclient.checkout("SKETCH", version="2", ini="Sketch.ini") as lease:
+    print(int(lease.borrow_limit_s))
+"""
+USE_THE_FILES = """
+import palclient, publisher
+for name in ("extension.lic", "laptop.lic"):
+    with palclient.checkout("SKETCH", license_file=name, publisher_keys=publisher.KEYS) as lease:
+        print(lease.is_trial)
+"""
+
+
+@pytest.fixture(scope="module")
+def installed(wheel, tmp_path_factory):  # noqa: F811
+    """The package with the extra ``server``."""
+    if os.name != "posix":
+        pytest.skip("the pages are for a POSIX shell")
+    return install(wheel, frozenset({"", "server"}), tmp_path_factory.mktemp("server"))
+
+
+@pytest.fixture
+def reader(installed, tmp_path):
+    """In an empty folder."""
+    with ExitStack() as stack:
+        yield Reader(installed.programs, tmp_path, stack)
+
+
+@pytest.mark.real
+def test_the_guides_for_publishers(reader):
+    """The customer's pool has what the pages say, and the files for laptops work."""
+    totals = []
+
+    def after(command):
+        if "reread" in command:
+            pools = Wire(reader.port).ask("GET", "/v1/usage").body["features"]
+            totals.append({pool["feature"]: pool["total"] for pool in pools})
+        elif command == "python sketch2.py":
+            assert reader.run(f"python -c '{BORROW_THE_UPGRADE}'") == f"{168 * 3600}\n"
+
+    ship_an_application(reader)
+    reader.follow("web-shop.md")
+    assert reader.output_of("shop.py sell") in reader.output_of("shop.py show")
+    reader.follow("after-the-sale.md", after)
+    assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
+    assert reader.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
+
+    # The program and the commands also find the INI file in the product's own folder.
+    own = reader.folder / "home" / ".config" / "Sketch"
+    own.mkdir(parents=True)
+    shutil.move(reader.folder / "Sketch.ini", own)
+    assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
+    assert reader.use_program("sketch.py") == "Seat until 2041-12-31\n"
+
+
+@pytest.mark.real
+def test_run_a_license_server(reader):
+    """tests/system/packaging/bundle follows it with the zip."""
+    run_a_license_server(reader)
+
+
+@pytest.mark.parametrize(
+    "command", ["init", "run", "reread", "remove", "report", "events", "password", "service"]
+)
+def test_the_reference_has_each_flag(command, capsys):
+    """Those for etcd are on the page of three servers."""
+    page = (ROOT / "docs" / "reference" / "palserver.md").read_text("utf-8")
+    with pytest.raises(SystemExit):
+        cli.main([command, "--help"])
+    flags = set(re.findall(r"--(?!help|etcd)[a-z][a-z-]+", capsys.readouterr().out))
+    assert flags <= set(re.findall(r"--[a-z-]+", page))

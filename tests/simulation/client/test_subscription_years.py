@@ -1,0 +1,260 @@
+"""Seeded years of a subscriber, on the virtual clock. Three things hold in every history:
+
+- A user who has paid, and whose program has just run for two hours while the shop answered, has a
+  license.
+- With windows and ``remind_days`` above 0, a user who ran the program for two minutes in those days
+  was warned before an end that no renewal prevented.
+- The shop gets no more calls than the table of the manual allows.
+"""
+# ruff: noqa: D102, F811 - helpers of the tests, and fixtures
+
+from collections import Counter, defaultdict
+from datetime import UTC, datetime
+from math import inf
+from random import Random
+
+import pytest
+
+from palclient import ActivationRefused, PalError, checkout
+from palclient.dialog.states import Action
+from palclient.keys.keyring import Keyring
+from tests.support.dialogs import environ  # noqa: F401
+from tests.support.virtual.subscribers import DAY, HOUR, MINUTE, START, computer  # noqa: F401
+
+HABITS = ("daily", "monthly", "offline", "always open")
+# A running program checks each minute. To save time, a history makes each call when it is due only
+# in the first hours after a change, such as a start or a payment. Otherwise it takes long steps.
+CLOSE_LOOK, LONGEST_STEP = 3 * HOUR, 20 * HOUR
+
+
+def end_of_day(at):
+    return (at // DAY + 1) * DAY
+
+
+class History:
+    """A user, a shop, and what the test knows of both. Times are seconds since 1970."""
+
+    def __init__(self, computer, monkeypatch, seed, days):
+        self.computer, self.random, self.end = computer, Random(seed), START + days * DAY
+        chance = self.random
+        self.habit = HABITS[seed % 4]
+        self.has_windows = seed // 4 % 3 < 2
+        self.remind_days = chance.choice((7, 7, 3, 0))
+        # The subscription is for the program, or for a module beside a permanent program.
+        self.feature = chance.choice("FFG")
+        # Some programs take their module by ``checkout``, so that it has no window of its own.
+        self.acquired = "F" if seed % 2 == 0 else self.feature
+        self.term_days = 30 if days > 100 else 10
+        computer.product = computer.make_product(remind_days=self.remind_days)
+        computer.shop = self._answer
+        self.key, self.refunded = "KEY-0", set()
+        self.unpaid = [self._span(2, 1.5 * self.term_days) for _ in range(days // 150 + 1)]
+        self.outages = [
+            (*self._span(0.1, 6), chance.choice(("down", "slow", "login page")))
+            for _ in range(days // 40 + 1)
+        ]
+        self.events = sorted((self._span(0, 0)[0], e) for e in ("refund", "evaluation") * 2)[::2]
+        self.offline_until = self.paid_at = 0.0
+        # For each key: when its license ends, its last call, and its run of failures.
+        self.ends, self.last, self.failures = defaultdict(float), {}, Counter()
+        self.pressed_at, self.is_unlimited, self.runs, self.seen = -inf, False, [], Counter()
+        self.judged_end, self.too_early = 0.0, []
+        renew_now = Keyring.renew_now
+        monkeypatch.setattr(Keyring, "renew_now", lambda ring: self._unlimited(renew_now, ring))
+
+    def _span(self, least_days, most_days):
+        start = self.random.uniform(START + DAY, self.end)
+        return start, start + self.random.uniform(least_days, most_days) * DAY
+
+    def _unlimited(self, call, *arguments):
+        self.is_unlimited = True
+        try:
+            call(*arguments)
+        finally:
+            self.is_unlimited = False
+
+    # ------------------------------------------------------------------------------------- the shop
+
+    def _answer(self, key):
+        now, local = self.computer.now, self.computer.local
+        self._judge_call(key)
+        trouble = next((kind for start, end, kind in self.outages if start <= now < end), "")
+        if now < self.offline_until or trouble == "down":
+            self._note(key, "failure")
+            raise OSError("no answer")
+        if trouble == "login page":
+            self._note(key, "failure")
+            return "<html>Log in to the Wi-Fi</html>"
+        if trouble == "slow":
+            self.computer.move_clock(self.random.randint(1, 25))
+        is_unpaid = key == self.key and any(start <= now < end for start, end in self.unpaid)
+        if is_unpaid or key in self.refunded or (key == "EVALUATION" and self.ends[key]):
+            self._note(key, "refusal")
+            raise ActivationRefused("Not paid.")
+        self._note(key, "license", asked_at=now)
+        days = self.term_days // 2 if key == "EVALUATION" else self.term_days
+        self.ends[key] = end_of_day(self.computer.now) + days * DAY
+        permanent = local.issue("F") if self.feature == "G" else ""
+        return permanent + local.issue(self.feature, days=days, vendor_string=key)
+
+    def _note(self, key, outcome, asked_at=None):
+        self.last[key] = self.computer.calls[-1][0] if asked_at is None else asked_at, outcome
+        self.failures[key] = self.failures[key] + 1 if outcome == "failure" else 0
+        self.seen[outcome] += 1
+
+    def _judge_call(self, key):
+        if self.is_unlimited:
+            return
+        now, (asked_at, outcome) = self.computer.now, self.last[key]
+        left_s = self.ends[key] - now
+        is_urgent = left_s <= (self.remind_days or 7) * DAY
+        doubled = min(MINUTE * 2 ** min(self.failures[key] - 1, 20), HOUR * (1 if is_urgent else 4))
+        least = {
+            "license": DAY,
+            "refusal": HOUR if is_urgent else DAY,
+            "failure": max(MINUTE, 0.9 * doubled),
+        }[outcome]
+        if left_s <= 0:
+            least = min(least, HOUR)
+        if asked_at < self.pressed_at + 15 * MINUTE:
+            least = MINUTE
+        # Not an assertion, which the caller would take for a failure of the shop.
+        if now - asked_at < least - 0.01:
+            self.too_early.append(f"{key}, {now - asked_at} s after a {outcome}: {self._tell(now)}")
+
+    # ------------------------------------------------------------------------------------- the user
+
+    def live(self):
+        computer, chance = self.computer, self.random
+        self._type(self.key)
+        while computer.now < self.end:
+            away_days, length_s = {
+                "daily": (chance.uniform(0.5, 3), chance.choice((130, HOUR, 8 * HOUR))),
+                "monthly": (
+                    chance.uniform(0.7, 1.4) * self.term_days,
+                    chance.choice((130, 3 * HOUR)),
+                ),
+                "offline": (chance.uniform(1, 5), chance.choice((130, 3 * HOUR))),
+                "always open": (0.01, 2 * self.term_days * DAY),
+            }[self.habit]
+            computer.move_clock(round(away_days * DAY))
+            self.offline_until = computer.now + chance.choice((0, 0, 20, 10 * MINUTE))
+            if self.habit == "offline" and chance.random() < 0.8:
+                self.offline_until = computer.now + DAY
+            self._run(min(length_s, max(130, self.end - computer.now)))
+
+    def _type(self, key):
+        """Activate a key; return whether that has worked."""
+        try:
+            self._unlimited(self.computer.activate, key)
+        except PalError:
+            return False
+        return True
+
+    def _run(self, length_s):
+        computer = self.computer
+        started_at, stop_at = computer.now, computer.now + length_s
+        self.runs.append(run := [started_at, started_at])
+        self._judge_warning()
+        if self.has_windows:
+            for _ in range(self.random.choice((1, 1, 2))):
+                computer.start(self.acquired)
+        while True:
+            self._act()
+            if not self.has_windows:
+                computer.renew()
+            run[1] = computer.now
+            assert self.too_early == []
+            self._judge_license(started_at)
+            if computer.now >= stop_at:
+                break
+            step_s = self._find_next_step(started_at) - computer.now
+            computer.move_clock(max(1, min(step_s, LONGEST_STEP, stop_at - computer.now)))
+            self._judge_warning()
+            computer.settle()
+        computer.end_programs()
+
+    def _find_next_step(self, started_at):
+        """Return the time of the next change, or soon after a change, of the next call."""
+        now, troubles = self.computer.now, [*self.unpaid, *self.outages]
+        # Just before a trouble ends is the worst time for a call.
+        changes = [at - 1 for start, end, *_ in troubles for at in (start, end)]
+        changes += [started_at, self.pressed_at, *self.ends.values()]
+        next_change = min((at for at in changes if at > now), default=inf)
+        if not any(at <= now < at + CLOSE_LOOK for at in changes):
+            return next_change
+        rings = [each.dialog.work._keyring for each in self.computer.programs]
+        if not rings:
+            keys = tuple(map(bytes.fromhex, self.computer.local.publisher_keys))
+            rings = [ring := Keyring(self.computer.product, str(self.computer.local.path), keys)]
+            ring._list_due(ring.read(), None)
+        times = [each.next_call_at for each in rings]
+        soonest = min((at if now < at < inf else now + MINUTE for at in times), default=inf)
+        return min(soonest, next_change)
+
+    def _act(self):
+        """Let the user type a key, or answer a page: replace the card, or close the reminder."""
+        now = self.computer.now
+        if self.events and self.events[0][0] <= now:
+            key = "EVALUATION" if self.events[0][1] == "evaluation" else f"KEY-{len(self.events)}"
+            if self.ends.get(key) or self._type(key):
+                self.seen[self.events.pop(0)[1]] += 1
+                if key != "EVALUATION":
+                    self.refunded.add(self.key)
+                    self.key, self.paid_at = key, now
+        for program in self.computer.programs:
+            page = program.window.page if program.window else program.page
+            if page and page.default is Action.RENEW and self.random.random() < 0.1:
+                self.pressed_at = now
+                self.unpaid = [(a, min(b, now + 200) if a <= now else b) for a, b in self.unpaid]
+                program.press(Action.RENEW)
+                self.seen["pressed"] += 1
+                if program.window is None and program.dialog._lease is None:
+                    continue
+                program.press(Action.CLOSE)
+            program.dismiss()
+
+    # ------------------------------------------------------------------------------- the invariants
+
+    def _judge_license(self, started_at):
+        now = self.computer.now
+        since = now - 2 * HOUR
+        troubles = [*self.unpaid, *(each[:2] for each in self.outages)]
+        if max(started_at, self.offline_until, self.paid_at) > since:
+            return
+        if any(start <= now and since < end for start, end in troubles):
+            return
+        self.seen["paid"] += 1
+        assert all(each.is_licensed for each in self.computer.programs), self._tell(now)
+        if not self.has_windows or self.acquired != self.feature:
+            checkout(self.feature, **self.computer.local.arguments).checkin()
+
+    def _judge_warning(self):
+        end = max(self.ends.values())
+        if self.computer.now < end or end == self.judged_end:
+            return
+        self.judged_end, first = end, end - self.remind_days * DAY
+        self.seen["ended"] += 1
+        has_run = any(min(stop, end) - max(start, first) >= 120 for start, stop in self.runs)
+        if self.has_windows and has_run:
+            self.seen["warned"] += 1
+            assert any(first <= at < end for at in self.computer.reminders), self._tell(end)
+
+    def _tell(self, at):
+        return f"{datetime.fromtimestamp(at, UTC)}, for a user who works {self.habit}"
+
+
+@pytest.mark.parametrize(
+    "seed, met", [(6, "warned paid evaluation"), (15, "paid refund failure"), (9, "license")]
+)
+def test_some_weeks(computer, monkeypatch, seed, met):
+    (history := History(computer, monkeypatch, seed, days=25)).live()
+    assert history.seen.keys() >= set(met.split())
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", [0, 2, 5, 6, 7, 8, 9, 11])
+def test_a_year(computer, monkeypatch, seed):
+    (history := History(computer, monkeypatch, seed, days=365)).live()
+    assert history.seen["license"] > 1

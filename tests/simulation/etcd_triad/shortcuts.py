@@ -1,0 +1,53 @@
+"""What nine histories of ten leave out, or remember, to be cheap. No decision depends on it."""
+
+from contextlib import ExitStack, contextmanager
+from functools import lru_cache
+from unittest.mock import patch
+
+from palserver.serving.node import Node
+from palserver.triad.etcd import Etcd
+from palserver.triad.lineage import LAST_WRITE, META, Lineage
+from palserver.triad.roster import Presence
+from palserver.triad.store import EtcdStore
+from tests.simulation.fake_triad.shortcuts import values_for_bytes
+
+_decode, _encode, _entry, _updated = Presence.decode, Presence.encode, Etcd._entry, Lineage.updated
+
+
+@contextmanager
+def shortcuts():
+    """Word no warnings, pass clients' requests as values, and decode each stored value once."""
+    entries, encoded = {}, []
+
+    def entry(etcd, pair):
+        if id(pair) not in entries:
+            entries[id(pair)] = _entry(etcd, pair), pair  # which keeps the id taken
+        return entries[id(pair)][0]
+
+    def encode(presence):
+        for known, value in encoded:
+            if known == presence:
+                return value
+        encoded[:] = [(presence, _encode(presence)), *encoded[:5]]
+        return encoded[0][1]
+
+    read_lineage = lru_cache(maxsize=8)(
+        lambda write_id, meta: _updated(Lineage(), {LAST_WRITE: write_id, META: meta})
+    )
+
+    def updated(lineage, rows):
+        write_id, meta = rows.get(LAST_WRITE), rows.get(META)
+        return read_lineage(write_id, meta) if write_id and meta else _updated(lineage, rows)
+
+    with ExitStack() as stack:
+        stack.enter_context(values_for_bytes())
+        for owner, name, shortcut in (
+            (EtcdStore, "_alerts", lambda *_: ()),
+            (Node, "_warn", lambda _: None),
+            (Etcd, "_entry", entry),
+            (Lineage, "updated", updated),
+            (Presence, "encode", encode),
+            (Presence, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
+        ):
+            stack.enter_context(patch.object(owner, name, shortcut))
+        yield

@@ -1,0 +1,222 @@
+"""Every order of the steps of growing, shrinking, replacing and moving, with restarts.
+
+The memory of the state folders and the decisions are those of the product. etcd is a model: it
+keeps one master among the servers that have a partner. tests/system/etcd has the main orders with
+real processes.
+"""
+
+from itertools import combinations, permutations
+
+import pytest
+
+from palserver.site.former_servers import LINGER_S, Hold, Status, sort_answers
+from palserver.site.server_memory import Line, ServerMemory
+from palserver.triad.lone_servers import LoneServers
+
+SETTLE_S = int(LINGER_S) + 8
+STEP_S = 3
+
+
+class Machine:
+    """``named`` has every other server that a license of its state folder has ever named."""
+
+    def __init__(self, name):
+        self.name, self.license = f"1@{name}", ()
+        self.memory, self.named = ServerMemory(cluster="ours"), set()
+        self.hold, self.lone = None, LoneServers()
+        self.is_free = False
+
+
+class World:
+    """Machines with one-letter names. A license is a word, such as ``abc``."""
+
+    def __init__(self, first):
+        self.machines = {name: Machine(name) for name in "abcde"}
+        self.now, self.elected, self.is_cut = 0.0, None, False
+        for name in first:
+            self.restart(name, first)
+
+    @property
+    def running(self):
+        """The machines whose server runs."""
+        return [each for each in self.machines.values() if each.hold]
+
+    def restart(self, name, word):
+        """Install a license, and start. It must not begin beside a master that it can know of."""
+        machine = self.machines[name]
+        self.stop(name)
+        machine.license = [f"1@{each}" for each in word]
+        own_first = sorted(machine.license, key=lambda each: each != machine.name)
+        machine.memory = machine.memory.with_lines([Line(e, e) for e in own_first], self.now)
+        machine.named.update(machine.license)
+        machine.hold, machine.lone = Hold(self.now), LoneServers()
+        self.look(machine)
+        if len(word) == 1 and machine.is_free and not self.is_cut:
+            assert not [e for e in self.masters() if e is not machine and e.name in machine.named]
+
+    def stop(self, name):
+        """Stop a server."""
+        machine = self.machines[name]
+        machine.hold, machine.is_free = None, False
+        self.elect()
+
+    def copy(self, source, target):
+        """Copy the state folder."""
+        old, new = self.machines[source], self.machines[target]
+        if not new.hold:
+            new.memory, new.named = old.memory, set(old.named)
+
+    def cut(self):
+        """Let no server reach the status of another."""
+        self.is_cut = True
+
+    def peers(self, machine):
+        """Return the running servers with which it has a quorum."""
+        named = [each for each in self.running if each.name in machine.license]
+        return [each for each in named if each is not machine and machine.name in each.license]
+
+    def elect(self):
+        """Keep the triad's master, or elect one that does not hold back.
+
+        It must not begin beside a single server that its license names: those seats stay valid.
+        """
+        for machine in self.running:
+            machine.lone.update({name: name for name in self.serving_alone(machine)}, self.now)
+            for peer in self.peers(machine):
+                machine.lone.forget(peer.name)
+        able = [e for e in self.running if self.peers(e) and e.name in e.license[:2]]
+        if self.elected not in able:
+            self.elected = next((e for e in able if e.is_free and not e.lone.names), None)
+            assert not (self.elected and self.serving_alone(self.elected))
+
+    def serving_alone(self, machine):
+        """Return the names of the machines in its license that answer as serving single servers."""
+        named = [e for e in self.running if e is not machine and e.name in machine.license]
+        return [e.name for e in named if len(e.license) == 1 and e.is_free and not self.is_cut]
+
+    def masters(self):
+        """Return the servers that grant seats."""
+        return [e for e in self.running if e.is_free and (len(e.license) == 1 or e is self.elected)]
+
+    def status(self, machine):
+        """Return what a server answers."""
+        follows = self.elected in self.peers(machine)
+        master = machine if machine in self.masters() else self.elected if follows else None
+        return Status(
+            address=machine.name,
+            node=machine.name,
+            triad=machine.license,
+            cluster="ours",
+            master=master.name if master else "",
+            quorum=bool(master or self.peers(machine)),
+            gives_way_to=[*machine.memory.former, *machine.lone.names],
+        )
+
+    def look(self, machine):
+        """Let a server ask its former servers."""
+        asked = [e for e in self.running if e.name in machine.memory.former and not self.is_cut]
+        if asked or not machine.is_free:
+            others = sort_answers(self.status(machine), machine.memory, [*map(self.status, asked)])
+            machine.memory = machine.memory.without([each.address for each in others.returned])
+            machine.hold.update(others, self.now)
+            machine.is_free = not machine.hold.waits_for
+        self.elect()
+
+    def settle(self):
+        """Let time pass, and return the masters. They must not keep changing."""
+        found = []
+        for _ in range(0, SETTLE_S + 2 * STEP_S, STEP_S):
+            self.now += STEP_S
+            for machine in self.running:
+                self.look(machine)
+            found.append(self.masters())
+        assert found[-1] == found[-2]
+        return found[-1]
+
+
+def assert_safe_and_live(world):
+    """Two masters remain only if neither folder has a running server of the other as a former one.
+
+    And if any server could serve, one does.
+    """
+    masters = world.settle()
+    for pair in combinations(masters, 2) if not world.is_cut else ():
+        for one, other in permutations(pair):
+            theirs = {each.name for each in (other, *world.peers(other))}
+            assert theirs.isdisjoint(one.named - {*one.license})
+    able = [e for e in world.running if len(e.license) == 1 or world.peers(e)]
+    assert bool(masters) == bool(able)
+    return masters
+
+
+# "b=bcd" restarts b with the license for b, c and d. "-a" stops a, and "a>d" copies a's folder.
+PROCEDURES = {
+    "grow": ("a", "a=abc b=abc c=abc a=abc"),
+    "grow with clones": ("a", "a>b a>c a=abc b=abc c=abc"),
+    "shrink": ("abc", "-b -c a=a a=a"),
+    "shrink to the tertiary": ("abc", "-a -b c=c c=c"),
+    "shrink, and the partners come back": ("abc", "b=b -a -c a=abc c=abc"),
+    "shrink to the primary, and the partners come back": ("abc", "a=a -b -c b=abc c=abc"),
+    "split": ("abc", "a=a b=b c=c a=a"),
+    "replace": ("abc", "-a b=bcd c=bcd d=bcd b=bcd"),
+    "replace the primary": ("abc", "-a b=dbc c=dbc d=dbc"),
+    "replace, and use the old machine alone": ("abc", "a=a b=bcd c=bcd d=bcd a=a"),
+    "replace two": ("abc", "-b -c a=ade d=ade e=ade"),
+    "move": ("a", "a>d -a d=d d=d"),
+    "move a triad's seats to one new machine": ("abc", "b>d -a -b -c d=d"),
+}
+
+
+def take(world, step):
+    if step[0] == "-":
+        world.stop(step[1])
+    elif step[1] == ">":
+        world.copy(step[0], step[2])
+    else:
+        world.restart(step[0], step[2:])
+
+
+@pytest.mark.parametrize("procedure", PROCEDURES)
+def test_in_each_order_one_master_remains(procedure):
+    first, steps = PROCEDURES[procedure]
+    for order in sorted({*permutations(steps.split())}):
+        world = World(first)
+        for step in order:
+            take(world, step)
+            masters = assert_safe_and_live(world)
+        assert len(masters) == 1, order
+
+
+@pytest.mark.parametrize("procedure", ["shrink", "split", "move", "replace the primary"])
+def test_also_if_they_find_each_other_only_later(procedure):
+    first, steps = PROCEDURES[procedure]
+    for order in sorted({*permutations(steps.split())}):
+        for healed_after in range(len(order)):
+            world = World(first)
+            world.cut()
+            for number, step in enumerate(order):
+                take(world, step)
+                if number == healed_after:
+                    world.settle()
+                    world.is_cut = False
+                masters = assert_safe_and_live(world)
+            assert len(masters) == 1, order
+
+
+@pytest.mark.parametrize("alone", "abc")
+def test_a_server_that_serves_alone_goes_on_through_each_restart(alone):
+    """Its partners have come back. They begin when it has stopped, and then go on too."""
+    steps = [f"{each}={each if each == alone else 'abc'}" for each in "abc"]
+    for order in permutations(steps):
+        world = World("abc")
+        for name in "abc":
+            world.stop(name)
+        world.restart(alone, alone)
+        for step in (*order, *order):
+            take(world, step)
+            assert world.elected is None
+            assert assert_safe_and_live(world) == [world.machines[alone]]
+        world.stop(alone)
+        assert assert_safe_and_live(world) == [world.elected]
+        world.restart(alone, alone)
+        assert assert_safe_and_live(world) == [world.elected]

@@ -1,0 +1,88 @@
+"""Event loops of several kinds, and helpers to run tests on them."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+from collections.abc import Callable, Coroutine
+from typing import Any, NoReturn, TypeVar
+
+import pytest
+
+from tests.support.systems import needs_posix
+
+Result = TypeVar("Result")
+NewLoop = Callable[[], asyncio.AbstractEventLoop]
+
+
+class BlindLoop(asyncio.SelectorEventLoop):
+    """Supports no add_reader and add_writer, like the default loop on Windows."""
+
+    def add_reader(self, *_: object) -> NoReturn:
+        """Raise like asyncio's Proactor loop."""
+        raise NotImplementedError
+
+    def add_writer(self, *_: object) -> NoReturn:
+        """Raise like asyncio's Proactor loop."""
+        raise NotImplementedError
+
+
+def qt_loop() -> asyncio.AbstractEventLoop:
+    """Create the loop of PySide6, which runs on that of Qt."""
+    core = importlib.import_module("PySide6.QtCore").QCoreApplication
+    application = core.instance() or core([])
+    new_loop = importlib.import_module("PySide6.QtAsyncio").QAsyncioEventLoop
+    loop: asyncio.AbstractEventLoop = new_loop(application)
+    return loop
+
+
+def uvloop_loop() -> asyncio.AbstractEventLoop:
+    """Create a uvloop loop, which is no subclass of asyncio's."""
+    import uvloop
+
+    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
+    return loop
+
+
+def has_module(name: str) -> bool:
+    """Return whether a module is installed, without importing it."""
+    try:
+        return importlib.util.find_spec(name) is not None
+    except ModuleNotFoundError:
+        # The package that would contain it is missing.
+        return False
+
+
+WITHOUT_ADD_READER = (BlindLoop, qt_loop)
+
+KINDS = [
+    pytest.param(asyncio.SelectorEventLoop, id="selector"),
+    pytest.param(BlindLoop, id="blind"),
+    pytest.param(
+        uvloop_loop,
+        id="uvloop",
+        marks=[
+            needs_posix("uvloop"),
+            pytest.mark.skipif(not has_module("uvloop"), reason="uvloop is not installed"),
+        ],
+    ),
+    pytest.param(
+        qt_loop,
+        id="qt",
+        marks=pytest.mark.skipif(
+            not has_module("PySide6.QtAsyncio"),
+            reason="PySide6-Addons is not installed; make test-desktop installs it",
+        ),
+    ),
+]
+
+
+def run_on(new_loop: NewLoop, main: Coroutine[Any, Any, Result]) -> Result:
+    """Run ``main`` like ``asyncio.run``, on a loop of this kind."""
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        return runner.run(main)
+
+
+async def turn() -> None:
+    """Let all ready callbacks run once."""
+    await asyncio.sleep(0)

@@ -1,0 +1,29 @@
+"""Find out which modules an application loads at startup."""
+
+import json
+
+from tests.compat.releases import home
+from tests.support.processes import Child
+
+ALWAYS_LOADED = {"palclient.transport.sockets", "palclient.transport.wakeup"}
+
+BEGIN = """
+import json, sys
+import palclient
+arguments, others = json.loads(sys.argv[1]), set()
+def report(lease):
+    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email", "tenacity")
+    prefixes += ("logging",)
+    loaded = [name for name in sys.modules.keys() - others if name.startswith(prefixes)]
+    print(json.dumps({"is_local": lease.is_local, "loaded": loaded}))
+"""
+
+
+def start(program, arguments, folder, **variables):
+    given = json.dumps(arguments, default=str)
+    return Child(BEGIN + program, given, environment=home(folder) | variables)
+
+
+def read_report(child):
+    report = json.loads(child.wait_for("loaded"))
+    return report["is_local"], set(report["loaded"]) - ALWAYS_LOADED

@@ -1,0 +1,213 @@
+"""Run ``palserver`` in a process of its own, and speak the protocol to any server."""
+
+import http.client
+import json
+import socket
+import subprocess
+import sys
+import threading
+import uuid
+from contextlib import closing
+from dataclasses import dataclass
+
+from fakeserver.http.ports import CAN_RESERVE, Port
+from tests.support import forkserver
+from tests.support.ports import free_ports
+from tests.support.processes import LIMIT_S, clean_environment, wait_until
+
+HOST = "127.0.0.1"
+DAY_S = 86_400
+
+# Each line on standard input is a statement, for the clock and for limits that take long to reach.
+# Raising ahead_s lets time pass; jump_s sets the wall clock alone.
+CONTROLLED = """
+import os, sys, threading, time
+import palserver.cli, palserver.process
+from palserver import clock
+ahead_s, jump_s, true_time, true_elapsed = float(sys.argv.pop(1)), 0.0, time.time, clock.elapsed_s
+time.time = lambda: true_time() + ahead_s + jump_s
+clock.elapsed_s = lambda: true_elapsed() + ahead_s
+def obey():
+    while line := os.read(0, 4096):
+        exec(line, globals())
+        os.write(1, b"done\\n")
+threading.Thread(target=obey, daemon=True).start()
+sys.exit(palserver.cli.main())
+"""
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A reply; ``body`` is decoded if it is JSON."""
+
+    status: int
+    headers: dict
+    body: object
+
+    @property
+    def problem(self):
+        """The name of the problem; empty for none."""
+        return self.body.get("type", "").rpartition(":")[2]
+
+
+class Wire:
+    """Sends each request on a new connection to a port of the loopback interface."""
+
+    def __init__(self, port, host=HOST):
+        self.host, self.port = host, port
+        self.servername = f"{port}@{host}"
+
+    def connect(self):
+        """Return a connected socket."""
+        return socket.create_connection((self.host, self.port), LIMIT_S)
+
+    def ask(self, method, path, body=None, headers=None):
+        """Return the answer to a request."""
+        content = json.dumps(body).encode() if isinstance(body, dict) else body
+        with closing(http.client.HTTPConnection(self.host, self.port, LIMIT_S)) as connection:
+            connection.request(method, path, content, headers or {})
+            reply = connection.getresponse()
+            fields, text = {k.lower(): v for k, v in reply.getheaders()}, reply.read().decode()
+        is_json = text and "json" in fields["content-type"]
+        return Answer(reply.status, fields, json.loads(text) if is_json else text)
+
+    def take(self, checkout_id=None, *, user="ann", host="pc7", headers=None, **members):
+        """Check out a seat of F; with ``for_s``, borrow it."""
+        body = {
+            "feature": "F",
+            "version": "1.0",
+            "count": 1,
+            "holder": {"user": user, "host": host},
+        }
+        path = f"/v1/{'borrows' if 'for_s' in members else 'checkouts'}/{checkout_id or new_id()}"
+        return self.ask("PUT", path, body | members, headers)
+
+    def give_back(self, checkout_id):
+        """Return a seat."""
+        return self.ask("DELETE", f"/v1/checkouts/{checkout_id}")
+
+    def renews(self, checkout_id):
+        """Whether the server renews this lease."""
+        answer = self.ask("POST", "/v1/renewals", {"ids": [checkout_id]})
+        return "ttl_s" in answer.body["results"][checkout_id]
+
+    def status(self):
+        """Return the status."""
+        return self.ask("GET", "/v1/status").body
+
+    def pool(self, feature="F"):
+        """Return the usage of a feature."""
+        pools = self.ask("GET", "/v1/usage").body["features"]
+        return next(pool for pool in pools if pool["feature"] == feature)
+
+
+def new_id():
+    """Return a checkout id."""
+    return str(uuid.uuid4())
+
+
+def palserver(*arguments, env=None):
+    """Run a command to its end."""
+    return forkserver.run(
+        [sys.executable, "-m", "palserver", *map(str, arguments)],
+        env=clean_environment({"PYTHONUTF8": "1", **(env or {})}),
+        encoding="utf-8",
+        timeout=LIMIT_S,
+    )
+
+
+class PalServer(Wire):
+    """A license, a state folder and a port, and the process that serves them after `start`.
+
+    Each has a vendor of its own, since one license runs only once on a machine.
+    """
+
+    def __init__(self, folder):
+        self._reserved = Port(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
+        super().__init__(self._reserved.address[1])
+        if not CAN_RESERVE:
+            self._reserved.close()
+        folder.mkdir(exist_ok=True)
+        self.vendor = f"v{uuid.uuid4().hex[:9]}"
+        self.license, self.state = folder / "license.dat", folder / "state"
+        self.options = folder / f"{self.vendor}.opt"
+        self.process = self._reader = None
+        self.log = ""
+        self.write_license()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+        self._reserved.close()
+
+    def write_license(self, hostid="ANY", **features):
+        """Write the license. A feature is given as the end of its line: ``F="permanent 5"``."""
+        lines = [f"SERVER {HOST} {hostid} {self.port}", f"VENDOR {self.vendor}"]
+        for name, rest in (features or {"F": "permanent 3 BORROW=720"}).items():
+            lines.append(f"FEATURE {name} {self.vendor} 1.0 {rest} SIGN=0123ABCD")
+        self.license.write_text("\n".join([*lines, ""]))
+
+    def start(self, *flags, ahead_s=None, through=(), is_quiet=False, has_own_flags=True):
+        """Start it, and wait until it serves. ``ahead_s`` sets its clock, and allows `execute`."""
+        program = ["-m", "palserver"] if ahead_s is None else ["-c", CONTROLLED, ahead_s]
+        own = ["--license", self.license, "--state-dir", self.state] if has_own_flags else []
+        run = ["run", *own, *flags]
+        self.log = ""
+        self.process = forkserver.Process(
+            [*through, sys.executable, *map(str, program + run)],
+            env=clean_environment({"PYTHONUTF8": "1"}),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL if is_quiet else subprocess.PIPE,
+            encoding="utf-8",
+        )
+        self._reader = threading.Thread(target=self._read_log, daemon=True)
+        self._reader.start()
+        if is_quiet:
+            wait_until(self._is_healthy, "the start")
+        else:
+            self.wait_for_log("listens on")
+        return self
+
+    def refused(self, *flags, env=None):
+        """Return why it does not start."""
+        done = palserver(
+            "run", "--license", self.license, "--state-dir", self.state, *flags, env=env
+        )
+        assert done.returncode == 2, done.stderr
+        assert "Traceback" not in done.stderr
+        return done.stderr
+
+    def command(self, *arguments):
+        """Run an administrator's command."""
+        return palserver(*arguments, "--state-dir", self.state)
+
+    def execute(self, statement):
+        """Run a statement in the server."""
+        print(statement, file=self.process.stdin, flush=True)
+        assert self.process.stdout.readline() == "done\n"
+
+    def wait_for_log(self, words):
+        """Wait until standard error has these words."""
+        wait_until(lambda: words in self.log or not self._reader.is_alive(), words)
+        assert words in self.log
+
+    def kill(self):
+        """End the process at once, if it runs."""
+        if self.process is not None:
+            with self.process:
+                self.process.kill()
+                self._reader.join(LIMIT_S)
+
+    def _is_healthy(self):
+        assert self.process.poll() is None
+        try:
+            return self.ask("GET", "/healthz").status == 200
+        except ConnectionError:
+            return False
+
+    def _read_log(self):
+        for line in self.process.stderr or ():
+            self.log += line

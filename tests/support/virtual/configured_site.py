@@ -1,0 +1,46 @@
+"""A simulated server that reads a settings file."""
+
+import pytest
+
+from palserver import cli
+from palserver.cli import run
+from tests.support.virtual.site import Site
+
+ACCESS_KEY = "0123456789abcdef0123456789abcdef"
+
+
+def settings_of(*flags):
+    return run.settings_of(cli._parse(["run", *map(str, flags)]))
+
+
+@pytest.fixture
+def ini(tmp_path):
+    return tmp_path / "palserver.ini"
+
+
+def write(ini, *lines, encoding="utf-8"):
+    ini.write_text("\n".join(["[palserver]", "license = .", *lines, ""]), encoding)
+    return ini
+
+
+@pytest.fixture
+def site(ini):
+    """A server with a settings file, whose license ends in about 45 days."""
+    with Site(ini.parent, "1.0 15-apr-2030 5") as made:
+        made.settings = settings_of("--config", write(ini), "--state-dir", made.settings.state_dir)
+        yield made.start()
+
+
+def look(site, after_s=0.0):
+    site.run(site.admin.disk.look())
+    site.wait(after_s)
+    site.run(site.admin.disk.look())
+    return " ".join(site.warnings("files"))
+
+
+@pytest.fixture
+def _nobody_answers(monkeypatch):
+    async def ask(_addresses, **_):
+        return []
+
+    monkeypatch.setattr("palserver.site.status_request.ask_servers", ask)

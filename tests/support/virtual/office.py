@@ -1,0 +1,354 @@
+"""Programs with the real client, on computers that reach the real `Node`, all on a virtual clock.
+
+Only threads, sockets and clocks are replaced. Files, their locks and signatures are real.
+"""
+
+import importlib
+import pkgutil
+import sys
+from dataclasses import dataclass, replace
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+
+import palclient.client
+from palclient import folders, values
+from palclient.client import arguments, route, session, settings, wall_clock
+from palclient.client.loans import files as borrowed_files
+from palclient.core.flow import Answered, Failed, Outcome
+from palclient.core.lease_states import Phase
+from palclient.core.protocol import format_id
+from palclient.issuing import Feature, PublisherKey, Server, issue_license
+from palclient.platforms import clock
+from palclient.runtime import process_exit, renewal_thread, threads
+from palclient.runtime.flow_run import FlowRun
+from palserver.web.protocol import encoded
+from palserver.wire import codec
+from tests.support.virtual.site import Site
+
+SERVERNAME = "27000@127.0.0.1"
+TTL_S = 60.0
+LATENCY_S = 0.002
+EVENT_LIMIT = 20_000
+
+
+class Killed(BaseException):
+    """Ends the call of a program that is killed, without its flows learning of it."""
+
+
+@dataclass(eq=False)
+class Computer:
+    """A folder, and a network that is ``away``, ``deaf`` to answers or ``slow`` for a time."""
+
+    name: str
+    folder: Path
+    trouble: str = ""
+    trouble_until: float = 0.0
+
+
+@dataclass(eq=False)
+class Program:
+    """A process."""
+
+    computer: Computer
+    client: object = None
+    lease: object = None
+    is_killed: bool = False
+    was_idle: bool = False
+
+
+class Exchange:
+    """A call, and how it ends at ``due``."""
+
+    def __init__(self, call, now):
+        self.call, self.sent_at = call, now
+        self.fail(call.answer_by, Outcome.TIMED_OUT, sent=True)
+
+    def fail(self, at, outcome, *, sent):
+        """Let the call end without an answer."""
+        self.due = at
+        self.end = Failed(call_id=self.call.id, now=at, outcome=outcome, sent=sent, detail="")
+
+    def answer(self, at, reply):
+        """Let the call end with a reply."""
+        headers = {name.lower(): value.decode() for name, value in reply.headers}
+        self.due = at
+        self.end = Answered(
+            call_id=self.call.id,
+            now=at,
+            sent_at=self.sent_at,
+            status=reply.status,
+            content_type=headers[b"content-type"],
+            body=reply.body,
+            signature=headers.get(b"palclient-signature", ""),
+        )
+
+    def advance(self, now):
+        """See ``AnyExchange``."""
+        return values.replace(self.end, now=now) if now >= self.due else None
+
+    def cancel(self):
+        """Do nothing: a request that has left still arrives."""
+
+
+class Network:
+    """The transport of a program."""
+
+    def __init__(self, office, *, has_tls):
+        self._office, self._computer, self._has_tls = office, office.running.computer, has_tls
+        self.last_sent = 0
+        self.drop_connections = self.forget = self.close = lambda: None
+
+    def exchange(self, call, _wakeup):
+        """Send a call."""
+        office, computer = self._office, self._computer
+        exchange = Exchange(call, office.now)
+        trouble = computer.trouble if office.now < computer.trouble_until else ""
+        if trouble == "away":
+            exchange.fail(office.now + LATENCY_S, Outcome.UNREACHABLE, sent=False)
+            return exchange
+        site = office.hosts.get(call.endpoint.host)
+        if site is None or site.is_off or site.has_tls != self._has_tls:
+            is_off = site is None or site.is_off
+            outcome = (
+                Outcome.REFUSED if is_off else Outcome.NO_TLS if self._has_tls else Outcome.RESET
+            )
+            exchange.fail(office.now + LATENCY_S, outcome, sent=False)
+            return exchange
+        self.last_sent += 1
+        arrives_at = computer.trouble_until if trouble == "slow" else office.now + LATENCY_S
+        office.in_flight.append((arrives_at, exchange, not trouble, site))
+        return exchange
+
+
+class Thread:
+    """Stands in for the ``Loop`` of a renewal thread."""
+
+    def __init__(self, office, transport):
+        self._office, self._transport, self._program = office, transport, office.running
+        self._tasks = []
+
+    def submit(self, flow, on_done):
+        """Start a flow soon."""
+        task = self._office.add_task(self._program, flow, self._transport, on_done)
+        self._tasks.append(task)
+        return task.run
+
+    def stop(self):
+        """End all flows soon."""
+        for task in self._tasks:
+            task.is_stopped = True
+
+
+class Office:
+    """The servers, the clock, and the flows of all programs.
+
+    Attributes:
+        hosts: The server that each host name leads to. ``site`` is the first server.
+        running: The program on whose behalf code runs just now.
+        interruption: When the present call of a program is to end, and with which exception.
+        check: Called whenever the server or a program has done something.
+    """
+
+    def __init__(self, folder, patch, rng, sold):
+        self.key, self.sites, self.hosts = PublisherKey.generate(), [], {}
+        self.site = site = self.add_site(folder, "127.0.0.1", sold)
+        self.now, self._epoch_s = 1000.0, site.true_s - 1000.0
+        self.in_flight, self._tasks, self._frozen, self._leases = [], [], [], []
+        self._locks = []
+        self.running = self.interruption = None
+        self.check = lambda: None
+        self._replace_system(patch, rng)
+
+    def add_site(self, folder, host, sold):
+        """Return another server with a license of its own, which is not started yet."""
+        site, server_key = Site(folder, ttl_s=TTL_S), PublisherKey.generate()
+        site.is_off = site.has_tls = False
+        server_key.save(folder / "server.pem")
+        site.settings = replace(site.settings, server_key=folder / "server.pem")
+        servers = [Server(name="127.0.0.1", hostid="ANY", port=27000, key=server_key.public)]
+        features = [Feature("F", **sold)]
+        site.license.write_text(
+            issue_license(self.key, vendor=site.vendor, servers=servers, features=features)
+        )
+        site.true_s = self.wall_s if self.sites else site.true_s
+        self.sites.append(site)
+        self.hosts[host] = site
+        return site
+
+    def _replace_system(self, patch, rng):
+        for each in pkgutil.walk_packages(palclient.client.__path__, "palclient.client."):
+            # A module that is imported later would keep the replacements after the test.
+            importlib.import_module(each.name)
+        swaps = {
+            clock.monotonic: lambda: self.now,
+            wall_clock.read_clock: lambda: self.wall_s,
+            threads.run: self._call,
+            folders.find_state_directory: lambda _: self.running.computer.folder,
+            arguments.new_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),
+            route.draw_random: rng.random,
+        }
+        by_id = {id(real): virtual for real, virtual in swaps.items()}
+        modules = [each for name, each in sys.modules.items() if "palclient.client." in name]
+        for module in (*modules, folders, renewal_thread):
+            for name, value in tuple(vars(module).items()):
+                if id(value) in by_id and module.__name__.startswith("palclient"):
+                    patch(module, name, by_id[id(value)])
+        try_lock = borrowed_files.try_lock
+
+        def lock(file, **how):
+            self._locks.append((self.running, file))
+            return try_lock(file, **how)
+
+        def fail(error):
+            raise AssertionError("a flow of the renewal thread failed") from error
+
+        patch(borrowed_files, "try_lock", lock)
+        patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
+        self._replace_transport(patch)
+        patch(settings, "start_thread", lambda read, _: read())
+        patch(process_exit, "register", lambda _: None)
+        patch(session.Session, "close_later", lambda _: False)
+        patch(renewal_thread, "Loop", lambda transport, **_: Thread(self, transport))
+        patch(renewal_thread, "start_thread", lambda *_: None)
+        patch(renewal_thread, "_log_restart", fail)
+        patch(renewal_thread.RenewalThread, "join", lambda *_: None)
+
+    def _replace_transport(self, patch):
+        patch(route, "_make_transport", lambda trust, _: Network(self, has_tls=trust is not None))
+
+    def __enter__(self):
+        self.site.start()
+        return self
+
+    def __exit__(self, *_):
+        for task in (*self._tasks, *self._frozen):
+            self.running = task.program
+            task.run.close()
+        for lease in self._leases:
+            lease._record.phase = Phase.RETURNED
+        for _, file in self._locks:
+            file.close()
+        for site in reversed(self.sites):
+            site.__exit__()
+
+    @property
+    def wall_s(self):
+        """The seconds since 1970."""
+        return self._epoch_s + self.now
+
+    def kill(self, program):
+        """End a program at once."""
+        program.is_killed = True
+        self._frozen += [task for task in self._tasks if task.program is program]
+        self._tasks = [task for task in self._tasks if task.program is not program]
+        for owner, file in self._locks:
+            if owner is program:
+                file.close()
+
+    def keep(self, lease):
+        """Note a lease, so that it does not warn when it is dropped after the test."""
+        self._leases.append(lease)
+        return lease
+
+    def add_task(self, program, flow, transport, on_done):
+        """Start a flow soon."""
+        run = FlowRun(flow, transport, SimpleNamespace(nudge=lambda: None))
+        task = SimpleNamespace(
+            program=program, run=run, on_done=on_done, has_begun=False, is_stopped=False
+        )
+        self._tasks.append(task)
+        return task
+
+    def wait(self, seconds):
+        """Let the programs run."""
+        until = self.now + seconds
+        self._run_while(lambda: self.now < until, until)
+
+    def sleep(self, seconds):
+        """Let time pass while all computers sleep."""
+        self.wait(max((at for at, *_ in self.in_flight), default=self.now) - self.now)
+        self.now += seconds
+        self.tick()
+
+    def tick(self):
+        """Bring the servers to the present time."""
+        for site in self.sites:
+            site.wait(self.wall_s - site.true_s)
+
+    def _call(self, flow, transport, *_):
+        """Stand in for ``threads.run``: the other programs run while the call blocks."""
+        program, ends = self.running, []
+        at, error = self.interruption or (inf, None)
+        self.interruption = None
+        task = self.add_task(program, flow, transport, lambda *end: ends.append(end))
+        self._advance(task)
+        self._run_while(lambda: not ends and self.now < at, at)
+        if not ends and error is Killed:
+            self.kill(program)
+            raise Killed
+        if not ends:
+            self._advance(task, error())
+            self._run_while(lambda: not ends, inf)
+        [(result, failure)] = ends
+        if failure is not None:
+            raise failure
+        return result
+
+    def _run_while(self, condition, until):
+        caller = self.running
+        for _ in range(EVENT_LIMIT):
+            if not condition():
+                self.running = caller
+                return
+            task = min(self._tasks, key=_get_due, default=None)
+            request = min(self.in_flight, key=lambda each: each[0], default=(inf,))
+            task_at = inf if task is None else _get_due(task)
+            self.now = max(self.now, min(task_at, request[0], until))
+            if request[0] <= self.now:
+                self.in_flight.remove(request)
+                self._serve(*request[1:])
+                self.check()
+            elif task_at <= self.now:
+                self._advance(task)
+        raise AssertionError("the flows do not come to rest")
+
+    def _advance(self, task, error=None):
+        self.running = task.program
+        try:
+            if task.is_stopped:
+                self._tasks.remove(task)
+                task.run.close()
+            elif not task.has_begun:
+                task.has_begun = True
+                task.run.begin()
+            elif error is not None:
+                task.run.throw(error)
+            else:
+                task.run.advance(self.now)
+        except StopIteration as end:
+            self._tasks.remove(task)
+            task.on_done(end.value, None)
+        except (palclient.PalError, KeyboardInterrupt) as failure:
+            self._tasks.remove(task)
+            task.on_done(None, failure)
+
+    def _serve(self, exchange, is_heard, site):
+        self.tick()
+        asked, node = exchange.call.request, site.node
+        headers = [(name.lower().encode(), value.encode()) for name, value in asked.headers]
+        call = codec.read_call(
+            method=asked.method, path=asked.target, headers=headers, body=asked.body
+        )
+
+        async def answer():
+            reply = encoded(node, node.refuse_stranger(call, headers) or await node.call(call))
+            return node.guard.signer.sign((asked.method, asked.target, asked.body), headers, reply)
+
+        reply = site.run(answer())
+        if is_heard:
+            exchange.answer(self.now + LATENCY_S, reply)
+
+
+def _get_due(task):
+    return task.run.due if task.has_begun and not task.is_stopped else 0.0

@@ -1,0 +1,120 @@
+"""The four flows of ``core/renewal.py`` and their lease table, on the virtual clock."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from dataclasses import replace
+from typing import Any
+
+from palclient.core.flow import Call
+from palclient.core.lease_states import Phase
+from palclient.core.lease_table import RENEWABLE, LeaseRecord, LeaseTable
+from palclient.core.renewal import keep_claiming, keep_renewing, keep_returning, keep_watching
+from palclient.events import Event
+from palclient.models import Grant
+from tests.support.virtual.scripted_triad import (
+    CLUSTER,
+    NAMES,
+    ScriptedTriad,
+    grant,
+    kind_of,
+    request,
+)
+
+MADE: list[VirtualRenewer] = []  # for those who look at all that a test made
+
+
+class VirtualRenewer:
+    """The renewal thread without a thread: four flows, the lease table, and the events."""
+
+    def __init__(self, *, ttl_s: float = 180.0, random: float = 0.0) -> None:
+        self.triad = ScriptedTriad(random=random)
+        self.net = self.triad.net
+        self.start = self.net.now
+        self.ttl_s = ttl_s
+        for name, part in zip(NAMES, self.triad.parts, strict=True):
+            self.triad.says(name, replace(part, ttl_s=ttl_s))
+        self.triad.knows_master()
+        self.triad.on_replaced = self._wake
+        self.events: list[tuple[float, Event]] = []
+        self._is_woken = False
+        self.leases = LeaseTable(nullcontext(), lambda: self.triad.random, self._emit, self._wake)
+        now, context = self.net.now, self.triad.context
+        self.tasks: list[Any] = []
+        self.tasks += [
+            self.triad.spawn(keep_renewing(self.leases, context, now=now)),
+            self.triad.spawn(keep_watching(self.leases, context)),
+        ]
+        self.tasks += [
+            self.triad.spawn(keep_claiming(self.leases, context, now=now)),
+            self.triad.spawn(keep_returning(self.leases, context, now=now)),
+        ]
+        MADE.append(self)
+
+    def hold(
+        self,
+        first: str,
+        *more: str,
+        ttl_s: float | None = None,
+        reacquire: bool = True,
+        seq: int = 42,
+        cluster: str = CLUSTER,
+    ) -> LeaseRecord:
+        """Add leases that are granted now; return the record of the first."""
+        for lease_id in (first, *more):
+            own = Grant(
+                **grant(lease_id, ttl_s=ttl_s or self.ttl_s, seq=seq),
+                node="27000@lic1",
+                role=None,
+                cluster=cluster,
+                term=7,
+            )
+            asked = request(lease_id=lease_id)
+            self.leases.add(LeaseRecord(own, asked, sent_at=self.net.now, reacquire=reacquire))
+        return self.leases._records[first]
+
+    def until(self, after_s: float) -> None:
+        """Run the flows until this time."""
+        self.net.run_until(self.start + after_s)
+        assert [task.error for task in self.tasks] == [None] * 4
+        assert all(
+            task.wake_at is not None or task.open or self._is_idle(index)
+            for index, task in enumerate(self.tasks)
+        )
+
+    def _is_idle(self, index: int) -> bool:
+        """Return whether the flow waits for nothing but a wake-up."""
+        phases = {record.phase for record in self.leases._records.values()}
+        has_work = (
+            not phases.isdisjoint(RENEWABLE),
+            not phases.isdisjoint(RENEWABLE),
+            Phase.CLAIMING in phases,
+            bool(self.leases.returns),
+        )
+        return not has_work[index]
+
+    def asked(self, kind: str) -> list[tuple[float, Call]]:
+        """Return the times of all calls of one kind."""
+        return [
+            (round(one.at - self.start, 4), one.call)
+            for one in self.net.asked
+            if kind_of(one.call) == kind
+        ]
+
+    def times_of(self, kind: type[Event]) -> list[float]:
+        """Return the times of all events of one type."""
+        return [at for at, event in self.events if type(event) is kind]
+
+    def _emit(self, event: Event) -> None:
+        self.events.append((round(self.net.now - self.start, 4), event))
+
+    def _wake(self) -> None:
+        """Wake all flows soon, and once however often this is called before, as the thread does."""
+        if not self._is_woken:
+            self._is_woken = True
+            self.net.after(0.0, self._wake_all)
+
+    def _wake_all(self) -> None:
+        self._is_woken = False
+        for task in self.tasks:
+            self.net.wake(task)

@@ -1,0 +1,42 @@
+"""Operate the license window of a simulated subscriber."""
+
+from datetime import timedelta
+
+from palclient import (
+    ActivationRefused,
+)
+from palclient.client.local.license import read_today
+from palclient.dialog.states import Acquisition, Action
+
+UNPAID = ActivationRefused("Your card was declined.")
+
+
+def day(days):
+    return read_today() + timedelta(days)
+
+
+def facts(page):
+    return {row.label: row.value for row in page.facts}
+
+
+def advance(dialog):
+    return [dialog.advance() for _ in range(5)][-1]
+
+
+def show_license(computer, program):
+    return Acquisition.of_lease(program.lease, None, computer.product)
+
+
+def read_window(computer):
+    program = computer.start()
+    program.dismiss()
+    with show_license(computer, program) as window:
+        return advance(window)
+
+
+def deactivate(computer, program):
+    with show_license(computer, program) as window:
+        assert Action.DEACTIVATE in advance(window).offers
+        window.press(Action.DEACTIVATE)
+        window.press(Action.CONFIRM_DEACTIVATION)
+        return advance(window)

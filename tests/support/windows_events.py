@@ -1,0 +1,74 @@
+"""Send a child process what Windows sends at Ctrl-C, at a closed console and at logoff."""
+
+import ctypes
+import signal
+from contextlib import contextmanager
+
+from tests.support.systems import IS_WINDOWS
+
+CTRL_C, CTRL_BREAK, CLOSE, LOGOFF, SHUTDOWN = 0, 1, 2, 5, 6
+LIMIT_MS = 45_000
+
+if IS_WINDOWS:
+    import win32api
+    import win32con
+    import win32event
+    import win32file
+    import win32gui
+    import win32process
+
+
+def interrupt(process):
+    """Press Ctrl-C for one process, on any system."""
+    if IS_WINDOWS:
+        send_console_event(process.pid, CTRL_C)
+    else:
+        process.send_signal(signal.SIGINT)
+
+
+def ask_to_end(process):
+    """Send SIGTERM, or on Windows Ctrl-C."""
+    if IS_WINDOWS:
+        interrupt(process)
+    else:
+        process.terminate()
+
+
+def is_running(pid):
+    """Whether a process of Windows has not ended. ``os.kill(pid, 0)`` would send it Ctrl-C."""
+    try:
+        process = win32api.OpenProcess(win32con.SYNCHRONIZE, False, pid)
+    except win32api.error:
+        return False
+    return win32event.WaitForSingleObject(process, 0) == win32event.WAIT_TIMEOUT
+
+
+def send_console_event(pid, event):
+    """Run the console handlers of a process on a new thread, as its console does, and wait."""
+    # System libraries have the same address in all processes.
+    routine = ctypes.cast(ctypes.WinDLL("kernelbase").CtrlRoutine, ctypes.c_void_p).value
+    process = win32api.OpenProcess(win32con.PROCESS_ALL_ACCESS, False, pid)
+    thread, _ = win32process.CreateRemoteThread(process, None, 0, routine, event, 0)
+    assert win32event.WaitForSingleObject(thread, LIMIT_MS) == win32event.WAIT_OBJECT_0
+
+
+def log_off(pid, *, is_cancelled=False):
+    """Tell the windows of a process that the session ends, and wait for their answers."""
+    windows = []
+    win32gui.EnumWindows(lambda window, _: windows.append(window), None)
+    for window in windows:
+        if win32process.GetWindowThreadProcessId(window)[1] == pid:
+            assert win32gui.SendMessage(window, win32con.WM_QUERYENDSESSION, 0, 0x80000000)
+            win32gui.SendMessage(window, win32con.WM_ENDSESSION, int(not is_cancelled), 0x80000000)
+
+
+@contextmanager
+def unshared(path):
+    """Hold a file open without sharing it. Yield a function that closes it early."""
+    handle = win32file.CreateFile(
+        str(path), win32con.GENERIC_READ, 0, None, win32con.OPEN_EXISTING, 0, None
+    )
+    try:
+        yield handle.Close
+    finally:
+        handle.Close()

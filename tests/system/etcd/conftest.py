@@ -1,0 +1,33 @@
+"""These tests need etcd; ``make test-triad`` installs it."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.etcd.cluster import ETCD, Cluster
+from tests.support.etcd.triad import Triad
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Keep them out of ``make test``."""
+    for item in items:
+        if item.path.is_relative_to(Path(__file__).parent):
+            item.add_marker(pytest.mark.slow)
+            item.add_marker(pytest.mark.real)
+            item.add_marker(pytest.mark.timeout(420))
+            item.add_marker(pytest.mark.skipif(not ETCD, reason="needs etcd: make test-triad"))
+
+
+@pytest.fixture
+def etcd(tmp_path):
+    """A cluster of one member."""
+    with Cluster(tmp_path, 1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def triad(tmp_path, etcd):
+    """Three servers with five seats of F, not started yet."""
+    with Triad(tmp_path, etcd) as made:
+        yield made

@@ -1,0 +1,204 @@
+"""A license with other SERVER lines and a restart, where the guides say reread or stop first."""
+
+import shutil
+
+import pytest
+
+from palclient import Client
+from tests.compat.releases import RELEASES, TODAY, released
+from tests.compat.servers import PROGRAM, attempt
+from tests.support.etcd.cluster import PATH
+from tests.support.etcd.embedded import OwnTriad, wait_until_whole
+from tests.support.etcd.growth import wait_for_warning
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes import wait_until
+from tests.support.systems import needs_linux
+
+pytestmark = needs_linux("several loopback addresses")
+
+HOLDS = "the seats of this state folder"
+WAITS = "The triad grants none meanwhile"
+
+
+@pytest.fixture
+def triad(tmp_path):
+    """Not started yet. Each machine runs its own member of etcd."""
+    with OwnTriad(tmp_path, program=PROGRAM) as made:
+        run_with(TODAY, *made.nodes)
+        yield made
+
+
+def run_with(source, *nodes):
+    """Give machines this version of palserver, from their next start on."""
+    for node in nodes:
+        node.environment = {"PATH": PATH, "PYTHONPATH": str(source.folder), "AHEAD_S": "0"}
+
+
+def license_alone(triad, node):
+    """Give a machine a license for one server. Returns what puts the earlier one back."""
+    command, text = node.command, node.license.read_text()
+    # A license runs once for each host ID, so each server needs a host ID of its own.
+    lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
+    feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
+    node.license.write_text("\n".join([*lines, feature, ""]))
+    node.command = command[: command.index("--node")]
+
+    def undo():
+        node.command = command
+        node.license.write_text(text)
+
+    return undo
+
+
+def check(node):
+    """Return the exit code and the errors of ``palserver check``."""
+    done = attempt(node, "check", "--license", node.license, "--state-dir", node.state)
+    return done.returncode, done.stderr
+
+
+def assert_holds_back(node):
+    """It says why in the status and the log, to a client, and in the console."""
+    wait_for_warning(node, HOLDS)
+    refused = node.take()
+    assert (refused.status, HOLDS in refused.body["detail"]) == (503, True)
+    assert HOLDS in node.ask("GET", "/", headers={"Accept": "text/html"}).body
+
+
+def wait_until_master(node):
+    """Wait until a single server serves."""
+    wait_until(lambda: node.seen().get("state") == "master", "it serves", LIMIT_S)
+
+
+def test_a_license_for_one_on_the_primary_of_a_triad_of_the_last_release(triad):
+    """The state folder and the partners are of that release. The way back loses nothing."""
+    first, second, third = triad.nodes
+    run_with(released(RELEASES[-1]), *triad.nodes)
+    triad.start()
+    wait_until_whole(triad)
+    returned, kept = triad.take().body, triad.take().body
+    first.stop()
+    run_with(TODAY, first)
+    undo = license_alone(triad, first)
+    wait_until_master(second)
+    code, said = check(first)
+    assert (code, HOLDS in said) == (2, True)
+    for _ in range(2):
+        first.restart()
+        wait_until(lambda: HOLDS in first.warnings(), "it holds back", LIMIT_S)
+        assert_holds_back(first)
+    names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+    with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=3):
+        assert second.pool()["in_use"] == 5
+    assert "granted twice" not in third.warnings()
+
+    second.give_back(returned["id"])
+    undo()
+    triad.start(first)
+    assert (triad.renews(kept["id"]), triad.pool()["in_use"]) == (True, 1)
+
+
+def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
+    """The single server follows without a restart, and with a term that clients accept."""
+    first, second, third = triad.nodes
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    license_alone(triad, first)
+    first.restart()
+    assert_holds_back(first)
+    wait_until_master(second)
+    assert check(first)[0] == 2
+    wait_for_warning(second, f"{first.port}@{first.host} runs with another license")
+    term = second.status()["term"]
+    third.stop()
+    wait_until_master(first)
+    assert (first.status()["term"] > term, first.renews(grant["id"])) == (True, True)
+    wait_for_warning(first, f"{second.port}@{second.host} has had the same seats")
+
+    third.restart()
+    wait_for_warning(second, WAITS)
+    code, said = check(second)
+    assert (code, WAITS in said) == (2, True)
+    for node in second, third:
+        node.pause()
+    first.restart()
+    wait_until_master(first)
+    assert (first.renews(grant["id"]), check(first)[0], first.warnings()) == (True, 0, "")
+
+
+@pytest.mark.parametrize("line, case", [(1, "empty"), (2, "today"), (0, "old")])
+def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, line, case):
+    """Also through its restart. With the right license it brings its seats and its loan."""
+    lone = triad.nodes[line]
+    partners = [node for node in triad.nodes if node is not lone]
+    triad.start()
+    wait_until_whole(triad)
+    for node in triad.nodes:
+        node.stop()
+    undo = license_alone(triad, lone)
+    if case == "old":
+        run_with(released(RELEASES[-1]), lone)
+    elif case == "empty":
+        shutil.rmtree(lone.state)
+    lone.restart()
+    wait_until_master(lone)
+    grants = lone.take().body, lone.take(count=2, for_s=3600).body
+    for node in partners:
+        node.restart()
+    for node in partners:
+        wait_for_warning(node, WAITS)
+        wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
+    lone.stop()
+    lone.restart()
+    wait_until_master(lone)
+    refused = partners[0].take(headers={"Prefer": "wait=9"})
+    assert (refused.status, WAITS in refused.body["detail"]) == (503, True)
+    names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+    with Client(names, timeout=LIMIT_S) as client, client.checkout("F", count=2):
+        assert lone.pool()["in_use"] == 5
+
+    lone.stop()
+    run_with(TODAY, lone)
+    undo()
+    triad.start(lone)
+    assert (triad.renews(grants[0]["id"]), triad.pool()["in_use"]) == (True, 3)
+
+
+def test_a_moved_server_waits_for_the_old_machine(triad):
+    """Its state folder is a copy."""
+    old, new, _ = triad.nodes
+    for node in old, new:
+        license_alone(triad, node)
+    old.restart()
+    wait_until_master(old)
+    grant = old.take().body
+    old.stop()
+    shutil.copytree(old.state, new.state)
+    old.restart()
+    wait_until_master(old)
+    new.restart()
+    assert_holds_back(new)
+    assert "redirect --to" in new.warnings()
+    old.stop()
+    wait_until_master(new)
+    assert new.renews(grant["id"])
+
+
+def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
+    """The two that stay warn of the new name, and do not wait for each other."""
+    dead, second, third = triad.nodes
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    dead.kill()
+    triad.nodes[0] = new = triad.new_server("primary")
+    run_with(TODAY, new)
+    triad.write_license()
+    warning = f"{new.port}@{new.host} is a new name, and is the primary"
+    done = attempt(second, "check", "--state-dir", second.state)
+    assert (done.returncode, warning in done.stderr) == (0, True)
+    for node in third, second:
+        triad.start(node)
+        wait_for_warning(node, warning)
+    triad.start(new)
+    assert_kept(triad, grant)

@@ -1,0 +1,138 @@
+"""The events, the password and the console belong to the whole triad."""
+
+import json
+import re
+import shutil
+from datetime import UTC, datetime, timedelta
+
+import trustme
+
+from tests.compat.releases import SERVER_RELEASES, TODAY, released
+from tests.compat.servers import install, new_triad
+from tests.support.console import Visitor, set_password
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes import wait_until
+from tests.support.servers import CONTROLLED, DAY_S
+
+
+def events(node):
+    """Return the kinds and users of the events, and what is missing."""
+    found = json.loads(node.administer("events", "--json").stdout)
+    return [(each["kind"], each["user"]) for each in found["events"]], " ".join(found["missing"])
+
+
+def seats(node):
+    """Return what a visitor without login reads about the seats."""
+    return re.sub(r"(< )?\d+ min", "", Visitor(node).read().partition("Seats F")[2])
+
+
+def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
+    primary, secondary, tertiary = triad.nodes
+    for node in triad.nodes:
+        (node.folder / f"{triad.vendor}.opt").write_text("LINGER F 600\n")
+    triad.start()
+    triad.give_back(triad.take(user="ann", count=3).body["id"])
+    triad.take(user="ann")
+    triad.take(user="bob", count=2, for_s=3600)
+    triad.take(user="cy", queue=True)
+    assert "5 of 5 in use · 2 borrowed · 1 queued" in seats(primary)
+    wait_until(lambda: seats(tertiary) == seats(primary), "the standby shows the same", LIMIT_S)
+    before, missing = events(tertiary)
+    assert (("queued", "cy") in before, missing) == (True, "")
+
+    primary.kill()
+    assert triad.wait_for_master() is secondary
+    assert triad.take(user="dee").status == 409
+    found, missing = events(tertiary)
+    assert ("denial", "dee") in found
+    assert f"The events of {primary.servername} are missing" in missing
+    assert f"Primary not heard {primary.servername}" in Visitor(tertiary).read()
+
+    assert primary.servername.encode() in set_password(tertiary).stderr
+    admin = Visitor(tertiary)
+    assert (admin.log_in().status, Visitor(secondary).log_in().status) == (303, 303)
+    assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
+    assert "remove F ann" in admin.read("/console/events")
+
+    triad.start(primary)
+    late = Visitor(primary)
+    wait_until(lambda: "No password" not in late.read("/console/login"), "it has it", LIMIT_S)
+    assert late.log_in().status == 303
+    found, missing = events(primary)
+    assert (found[: len(before)], missing) == (before, "")
+    assert "bob" in late.read("/console/usage")
+    earlier = json.loads(tertiary.administer("report", "--json", "--until", "2020-01-01").stdout)
+    assert (earlier["users"], earlier["missing"]) == ([], [])
+    set_password(secondary, "another password\n")
+    assert (late.is_in, admin.is_in) == (False, False)
+
+
+def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
+    with new_triad(tmp_path, released(SERVER_RELEASES[0])) as triad:
+        primary, _, tertiary = triad.nodes
+        install(TODAY, tertiary)
+        assert triad.start() is primary
+        held = triad.take(user="ann").body["id"]
+        wait_until(lambda: "ann" in seats(tertiary), "the standby shows ann", LIMIT_S)
+        assert b"older palserver" in set_password(tertiary).stderr
+        admin = Visitor(tertiary)
+        admin.log_in()
+        assert "It runs an older palserver" in admin.read("/console/events")
+        assert "ann" in admin.read("/console/usage")
+        earlier = admin.read("/console/usage", until="2020-01-01", since="2020-01-01")
+        assert ("ann" in earlier, "a server runs an older palserver" in earlier) == (False, True)
+        assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
+        assert not triad.renews(held)
+        triad.write_license(F="permanent 9", G="permanent 1")
+        assert "F: 9 seats" in admin.read("/console/reread")
+        assert triad.pool()["total"] == 4
+        assert admin.submit("/console/reread").status == 200
+        assert triad.pool()["total"] == 9
+
+
+def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad, tmp_path):
+    primary, secondary, tertiary = triad.nodes
+    authority, end = trustme.CA(), datetime.now(UTC) + timedelta(days=3)
+    for node in triad.nodes:
+        pem = tmp_path / f"{node.role}.pem"
+        issued = authority.issue_cert(node.host, not_after=end if node is secondary else None)
+        issued.private_key_and_cert_chain_pem.write_to_path(pem)
+        node.command += ["--tls-cert", pem, "--allow-plain"]
+    triad.write_license("HEARTBEAT_INTERVAL=10")  # so that a stall changes no server's state
+    triad.start()
+
+    def wait_for(node, text):
+        wait_until(lambda: text in Visitor(node).read(), text, LIMIT_S)
+
+    for node in triad.nodes:
+        wait_for(node, f"Warning from {secondary.servername}. The TLS certificate expires on")
+    assert secondary.ask("GET", "/healthz").status == 200
+    secondary.stop()
+    secondary.command[1:3] = "-c", CONTROLLED, 4 * DAY_S
+    triad.start(secondary)
+    wait_for(primary, "Secondary standby, certificate expired")
+    assert "Seats are served" in Visitor(secondary).read()
+    assert [node.ask("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
+    primary.stop()
+    wait_for(tertiary, "Programs cannot connect: the certificate has expired")
+    assert secondary.ask("GET", "/healthz").body == {"state": "certificate_expired"}
+
+
+def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(triad):
+    primary, secondary, tertiary = triad.nodes
+    triad.write_license("HEARTBEAT_INTERVAL=2")  # so that a stall adds no change of master
+    triad.start()
+    assert triad.take(user="ann", count=6).status == 409
+    primary.kill()
+    assert triad.wait_for_master() is secondary
+    shutil.rmtree(primary.state)
+    triad.start(primary)
+    for node in (primary, tertiary):
+        done = node.administer("events", "--denied", "--user", "ann")
+        assert f"The events of {primary.servername} are missing up to 20" in done.stderr
+    (change,) = json.loads(tertiary.administer("events", "--json").stdout)["events"]
+    took_over = f"{secondary.servername} has become master in place of {primary.servername}"
+    assert (change["kind"], change["detail"].partition(" (")[0]) == ("master", took_over)
+    triad.take(user="bob")
+    for flags in (["--since", "2999-01-01"], ["--last", "1"]):
+        assert "missing" not in tertiary.administer("events", *flags).stderr

@@ -1,0 +1,44 @@
+"""The grown ttl in a triad whose successor is of release 0.3.0."""
+
+from contextlib import ExitStack
+
+from benchmarks import load
+from tests.compat.releases import released
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes import wait_until
+from tests.support.server_tls import write_certificate
+
+# Two desktops take as long as a campus.
+SLOW_HANDSHAKES = """
+import sys, palserver.cli
+from palserver.web import crowd
+crowd.FEW_DESKTOPS, crowd.measure_handshake_s = 2, lambda tls: 30.0
+sys.exit(palserver.cli.main())
+"""
+
+
+def test_a_successor_of_the_last_release_knows_the_grown_ttl(triad, tmp_path):
+    first, *others = triad.nodes
+    first.command[1:3] = "-c", SLOW_HANDSHAKES
+    first.command += [*write_certificate(tmp_path)[0], "--allow-plain"]
+    for node in others:
+        node.environment = {"PYTHONPATH": str(released("3c9e8fe3").folder), "PYTHONSAFEPATH": "1"}
+    triad.write_license("PRIMARY_IS_MASTER")
+    triad.start()
+    wait_until(lambda: triad.wait_for_master() is first, "the primary serves", LIMIT_S)
+    ids = [triad.take().body["id"], triad.take(ttl_s=120).body["id"]]
+
+    def ttls():
+        answer = triad.ask_master(lambda master: master.ask("POST", "/v1/renewals", {"ids": ids}))
+        return [answer.body["results"][each]["ttl_s"] for each in ids]
+
+    assert ttls() == [120, 120]
+    with ExitStack() as stack:
+        for each in ids:
+            load.ask(stack.enter_context(first.connect()), load.renewal_request([each]))
+        wait_until(lambda: ttls() == [360, 120], "the ttl grows", LIMIT_S)
+    assert first.status()["configuration"] == others[0].status()["configuration"]
+    first.kill()
+    assert ttls() == [360, 120]
+    assert others[0].status()["software"] == "palserver/0.3.0"
+    assert "_ttl" not in str(triad.usage())

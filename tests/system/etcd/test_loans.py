@@ -1,0 +1,37 @@
+"""A held seat becomes a loan on three servers."""
+
+from palclient import Client
+from tests.compat.releases import home
+from tests.support.servers import DAY_S
+
+
+def test_a_seat_that_became_a_loan_outlasts_its_master(triad, tmp_path, monkeypatch):
+    for name, value in home(tmp_path).items():
+        monkeypatch.setenv(name, value)
+    triad.write_license(F="permanent 2 BORROW=720")
+    master = triad.start()
+    with Client(triad.servername, timeout=120) as client:
+        with client.checkout("F", count=2) as lease:
+            lease.borrow(for_s=DAY_S, timeout=120)
+            assert lease.is_borrowed
+        master.kill()
+        pool = triad.pool()
+        assert (pool["in_use"], pool["holders"], len(pool["lingering"])) == (2, [], 1)
+        client.return_borrowed("F")
+        assert triad.pool()["in_use"] == 0
+
+
+def test_a_loan_is_extended_and_handed_back_at_the_next_master(triad, tmp_path, monkeypatch):
+    for name, value in home(tmp_path).items():
+        monkeypatch.setenv(name, value)
+    triad.write_license(F="permanent 1 BORROW=720")
+    master = triad.start()
+    with Client(triad.servername, timeout=120) as client, client.checkout("F") as lease:
+        first = lease.borrow(for_s=DAY_S, timeout=120)
+        lease.return_borrowed(timeout=120)
+        lease.borrow(for_s=DAY_S, timeout=120)
+        master.kill()
+        assert lease.borrow(for_s=2 * DAY_S, timeout=120).until > first.until
+        lease.return_borrowed(timeout=120)
+        pool = triad.pool()
+        assert (lease.valid, pool["in_use"], len(pool["holders"])) == (True, 1, 1)

@@ -1,0 +1,109 @@
+"""The slips of an ordinary year that only a triad has."""
+
+import shlex
+from contextlib import ExitStack
+from datetime import timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from palserver.triad import certificates
+from tests.support.etcd.cluster import ETCD, HOST, Program, free_port
+from tests.support.etcd.triad import LIMIT_S, Triad, assert_kept
+from tests.support.processes import wait_until
+from tests.support.servers import palserver
+
+
+def test_a_dead_standby_is_a_warning_and_a_backup_leaves_no_harm(triad):
+    """``sqlite3 seats.db .backup`` leaves an empty file, which must not replace the copy."""
+    master = triad.start()
+    triad.take(for_s=3600)
+    dead = triad.nodes[2]
+    wait_until(lambda: not master.warnings(), "all is well", LIMIT_S)
+    dead.kill()
+    wait_until(lambda: f"{dead.servername} is down" in master.warnings(), "the warning", LIMIT_S)
+    assert master.ask("GET", "/healthz").status == 200
+    (dead.state / "seats.db").touch()
+    triad.start(dead)
+    wait_until(lambda: not master.warnings(), "its end", LIMIT_S)
+    assert ("takes over the seats" in dead.said, triad.pool()["in_use"]) == (False, 1)
+
+
+def test_a_standby_knows_whose_seats_a_reread_would_take(triad):
+    """``--force`` reaches all three."""
+    triad.start()
+    triad.take()
+    triad.write_license(G="permanent 1")
+    standby = triad.nodes[2]
+    refused = standby.administer("reread")
+    assert (refused.returncode, "ann@pc7 would lose F" in refused.stderr) == (2, True)
+    assert standby.administer("reread", "--force").returncode == 0
+    assert triad.take(feature="G").status == 201
+
+
+def test_a_table_stays_with_its_owner(triad, etcd, tmp_path):
+    """Also while the owner is down. The other triad takes nothing along to a prefix of its own."""
+    triad.start()
+    grant = triad.take(for_s=3600).body
+    with Triad(tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}") as other:
+        for node in other.nodes[:2]:
+            node.restart()
+        wait_until(lambda: "--etcd-prefix" in other.primary.warnings(), "it waits", LIMIT_S)
+        for node in triad.nodes:
+            node.stop()
+        # As long as an election could take.
+        assert other.primary.take(headers={"Prefer": "wait=8"}).status == 503
+        assert "--etcd-prefix" in other.primary.warnings()
+        triad.start()
+        assert_kept(triad, grant)
+        for node in other.nodes:
+            node.command += ["--etcd-prefix", "/other"]
+            node.kill()
+        other.start()
+        assert other.pool()["in_use"] == 0
+
+
+def test_the_owner_keeps_its_table_when_all_ports_change(triad):
+    """Its state folders show who it is."""
+    triad.start()
+    grant = triad.take(for_s=3600).body
+    for node in triad.nodes:
+        node.stop()
+        node.port = free_port()
+    triad.write_license()
+    triad.start()
+    assert_kept(triad, grant)
+
+
+def test_the_certificate_for_etcd_is_warned_of_and_reloaded(triad, tmp_path, monkeypatch):
+    """The first one has expired, so only the new one can let the servers in."""
+    port, *_ = (free_port() for _ in range(6))
+    first, own = triad.primary, tmp_path / "client.pem"
+    assert palserver("etcd-certificates", "--license", first.license, first.folder).returncode == 0
+    issuer = x509.load_pem_x509_certificate((first.folder / "etcd-ca.pem").read_bytes()).subject
+    signer = load_pem_private_key((first.folder / "etcd-ca.key").read_bytes(), None)
+
+    def issue(hours):
+        monkeypatch.setattr(certificates, "LIFETIME", timedelta(hours=hours))
+        own.write_bytes(certificates._issue(HOST, issuer, signer))
+
+    issue(-1)
+    with ExitStack() as stack:
+        for node in triad.nodes[:2]:
+            flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
+            printed = palserver("etcd-config", "--license", first.license, *flags)
+            member = Program([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+            (member.folder / "etcd.yaml").write_text(printed.stdout)
+            stack.callback(member.kill)
+            member.restart()
+            node.command += shlex.split(printed.stderr.partition("palserver run")[2])[2:]
+            node.command += ["--etcd-ca", first.folder / "etcd-ca.pem", "--etcd-cert", own]
+            node.restart()
+        for node in triad.nodes[:2]:
+            wait_until(lambda n=node: "etcd certificate expired" in n.warnings(), "warned", LIMIT_S)
+        assert first.status()["state"] == "no_quorum"
+        issue(24 * 365)
+        for node in triad.nodes[:2]:
+            node.administer("reread")
+        assert triad.take().status == 201
+        assert "etcd certificate" not in first.warnings()

@@ -1,0 +1,143 @@
+"""A triad without a setting or a certificate for etcd: the keys in its license open etcd."""
+
+import shutil
+import socket
+from dataclasses import replace
+
+import pytest
+
+from palclient import Client
+from palclient.issuing import issue_license
+from palserver.model.roles import ROLES
+from tests.compat.releases import released
+from tests.support.etcd.embedded import members, wait_until_whole
+from tests.support.etcd.keyed_triad import (
+    PUBLISHER,
+    KeyTriad,
+    wait_for_warning,
+)
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes import wait_until
+from tests.support.systems import needs_linux
+
+pytestmark = needs_linux("several loopback addresses, and /proc")
+
+
+@pytest.fixture
+def triad(tmp_path):
+    """Not started yet."""
+    with KeyTriad(tmp_path) as made:
+        yield made
+
+
+def opens(triad, node, by):
+    """Whether the key of one server opens the member of another."""
+    return "header" in triad.ask_member(node, "kv/range", by=by, key="AA==")
+
+
+def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
+    """First the publisher leaves out the wrong machine, and the new one starts too early."""
+    triad.start()
+    wait_until_whole(triad)
+    first, second, dead = triad.nodes
+    new = triad.new_server(ROLES[2])
+    assert opens(triad, first, by=dead)
+    assert not opens(triad, first, by=new)
+    client = Client(
+        triad.servername, publisher_keys=[PUBLISHER.public], reacquire="never", timeout=LIMIT_S
+    )
+    with client, client.checkout("F", count=4) as lease:
+        loan = triad.take(for_s=3600).body
+        dead.kill()
+
+        triad.write_license(first, dead, new, to=[first])
+        for command in "check", "reread":
+            refused = first.administer(command)
+            assert refused.returncode == 2
+            assert f"{second.host} runs, and would be locked out" in refused.stderr
+            assert second.request.key in refused.stderr
+
+        triad.nodes[2] = new
+        triad.write_license()
+        new.restart()
+        wait_for_warning(new, f"member of {first.host} refuses the key of {new.host}")
+        done = second.administer("reread")
+        assert done.returncode == 0, done.stderr
+        assert f"key of {dead.host} no longer opens etcd: {dead.request.key}" in done.stdout
+        assert f"new key of {new.host} opens etcd: {new.request.key}" in done.stdout
+        assert triad.take().problem == "seats-taken"
+        wait_until_whole(triad)
+        assert [len(members(each)) for each in (first, second)] == [2, 2]
+        for node in first, second:
+            assert opens(triad, node, by=new)
+            assert not opens(triad, node, by=dead)
+            wait_until(lambda n=node: "etcd member" not in n.warnings(), "no warning", LIMIT_S)
+            assert "restart" not in node.warnings()
+
+        # The second server was never restarted, and now needs the new member.
+        first.kill()
+        assert triad.renews(lease.grant.id)
+        assert_kept(triad, loan)
+        assert triad.take().problem == "seats-taken"
+
+
+def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
+    """The machine is rebuilt under its name, and afterwards all three set up etcd anew."""
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    first, second, third = triad.nodes
+    (third.folder / "server.pem").unlink()
+    triad.init(third)
+    triad.write_license(to=[first, second])
+    assert "would be locked out" in first.administer("reread").stderr
+    assert len(members(first)) == 1
+    first.administer("reread", "--force")  # it fails at the third, whose files do not fit
+    wait_for_warning(third, f"refuses the key of {third.host}")
+    wait_for_warning(first, f"member of {third.host} does not have the key of its SERVER line")
+    triad.write_license()
+    triad.start(third)
+    wait_until_whole(triad)
+
+    triad.close()
+    for node in triad.nodes:
+        shutil.rmtree(node.state / "etcd")
+    triad.start()
+    assert_kept(triad, grant)
+
+
+def test_one_server_grows_with_a_license_and_a_restart(triad):
+    old, *new = triad.nodes
+    # With the host ID of the others it would need the lock that one of them has.
+    alone = replace(old.request, hostid=f"HOSTNAME={socket.gethostname()}")
+    text = issue_license(PUBLISHER, vendor=triad.vendor, servers=[alone], features=triad.features)
+    old.license.write_text(text)
+    triad.start(old)
+    loan = triad.take(for_s=3600).body
+    triad.write_license()
+    assert "Restart the server" in old.administer("reread").stderr
+    old.stop()
+    old.restart()
+    wait_until(lambda: members(old), "its member runs", LIMIT_S)
+    triad.start(*new)
+    assert_kept(triad, loan)
+
+
+def test_a_server_without_the_files_of_its_peers_says_so(triad):
+    """One peer runs 0.4.0. With the files, the server joins."""
+    first, second, third = triad.nodes
+    triad.hand_out_certificates(first, second)
+    first.environment["PYTHONPATH"] = str(released("a2207699").folder)
+    first.command.append("--with-etcd")
+    triad.start(first, second)
+    assert first.status()["software"] == "palserver/0.4.0"
+    third.restart()
+    wait_for_warning(third, f"{third.host} lacks the certificate files for etcd that {first.host}")
+    wait_for_warning(second, f"{third.host} lacks the certificate files for etcd")
+    triad.hand_out_certificates(third)
+    assert "restart all three" in third.administer("reread").stderr
+    triad.start(third)
+    wait_until_whole(triad)
+    for path in third.folder.glob("*etcd*.pem"):
+        path.unlink()
+    assert "Put them back" in third.administer("reread").stderr

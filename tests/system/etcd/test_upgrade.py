@@ -1,0 +1,86 @@
+"""A triad of a release is upgraded one server at a time, as docs/upgrade.md says."""
+
+import json
+import time
+
+import pytest
+
+from palclient import Client, __version__
+from tests.compat.releases import SERVER_RELEASES, TODAY, released
+from tests.compat.servers import administer, install, new_triad
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes import wait_until
+
+
+class Site:
+    """A triad in use: each master lends a seat and grants one, and a program holds a lease."""
+
+    def __init__(self, triad, lease):
+        self.triad, self.lease, self.grants = triad, lease, []
+
+    def use(self):
+        """Check the triad as it is now, and take seats. Return whether the master is today's."""
+        triad, lease = self.triad, self.lease
+        master = triad.wait_until_serving()
+        term = master.status()["term"]
+        assert_kept(triad, *(each for each in self.grants if each["term"] < term))
+        self.grants += [triad.take().body, triad.take(for_s=3600).body]
+        assert triad.pool()["in_use"] == len(self.grants) + 1
+        ends = time.monotonic() + lease.expires_in()
+        wait_until(lambda: time.monotonic() + lease.expires_in() > ends + 1, "a renewal", LIMIT_S)
+        assert not any("differ" in node.warnings() for node in triad.nodes if node.is_running)
+        return master.status()["software"] == f"palserver/{__version__}"
+
+    def administer(self, node):
+        """The commands of one server reach the other two, whatever their versions."""
+        assert self.triad.take(user="gus").status == 201
+        administer(node, "remove", "F", "gus")
+        administer(node, "reread")
+        report = json.loads(administer(node, "report", "--json"))
+        assert report["missing"] == []
+        checkouts = sum(each["checkouts"] for each in report["users"] if each["user"] == "ann")
+        assert checkouts == len(self.grants)
+
+    def restart(self, node, source):
+        """Stop a server, let the others serve, and start it with this version."""
+        node.stop()
+        self.triad.wait_until_serving()
+        install(source, node)
+        self.triad.start(node)
+
+
+@pytest.mark.parametrize("commit", SERVER_RELEASES)
+def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
+    """On the way the master is an old server, a new one, an old one again, and a new one."""
+    old = released(commit)
+    with new_triad(tmp_path, old) as triad:
+        triad.write_license(F="permanent 20 BORROW=720")
+        primary, secondary, tertiary = triad.nodes
+        triad.start()
+        client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
+        with client, client.checkout("F", ttl=20) as lease:
+            site, seq = Site(triad, lease), lease.grant.seq
+            assert not site.use()
+
+            site.restart(tertiary, TODAY)
+            site.restart(secondary, TODAY)
+            assert not site.use()
+            site.administer(tertiary)
+
+            # The primary's machine restarts before its turn.
+            site.restart(primary, old)
+            assert site.use()
+            site.administer(primary)
+
+            # The new master is killed, and goes back to the release.
+            secondary.kill()
+            assert not site.use()
+            install(old, secondary)
+            triad.start(secondary)
+            site.restart(primary, TODAY)
+            assert not site.use()
+
+            site.restart(secondary, TODAY)
+            assert site.use()
+            site.administer(secondary)
+            assert (lease.valid, lease.grant.seq) == (True, seq)

@@ -1,0 +1,173 @@
+"""``palserver run --with-etcd``: each server runs its own member, on its own loopback address."""
+
+import os
+import shutil
+import signal
+import socket
+
+import pytest
+
+from palserver.model.roles import ROLES
+from tests.support.etcd.cluster import ETCD, PATH
+from tests.support.etcd.embedded import (
+    OwnTriad,
+    members,
+    processes_of,
+    wait_until_whole,
+)
+from tests.support.etcd.growth import Single
+from tests.support.etcd.triad import LIMIT_S, assert_kept
+from tests.support.processes import wait_until
+from tests.support.servers import palserver
+from tests.support.systems import needs_linux
+
+pytestmark = needs_linux("several loopback addresses, and /proc")
+
+
+@pytest.fixture
+def triad(tmp_path):
+    """Not started yet."""
+    with OwnTriad(tmp_path) as made:
+        yield made
+
+
+def test_a_member_is_started_again_and_ends_with_its_server(triad):
+    """Whether the server is stopped or killed."""
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    first, second, third = triad.nodes
+
+    os.kill(members(first)[-1], signal.SIGKILL)
+    wait_until(lambda: f"member of {first.host} has ended" in first.warnings(), "the warning")
+    wait_until(lambda: len(members(first)) == 2, "the member is started again")
+    wait_until(lambda: "has ended" not in first.warnings(), "the warning ends")
+    wait_until_whole(triad)
+
+    assert members(second)[-1] in processes_of(second)
+    second.kill()
+    wait_until(lambda: not processes_of(second), "the member of a killed server ends")
+    assert triad.renews(grant["id"])
+
+    for node in first, third:
+        node.stop()
+        assert node.process.returncode == 0
+        assert members(node)[-1] not in processes_of(node)
+    triad.start()
+    assert_kept(triad, grant)
+
+
+def test_a_lost_disk_and_a_new_machine_need_no_other_command(triad):
+    """Afterwards the new member counts: the triad survives another loss."""
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    first, second, third = triad.nodes
+
+    second.stop()
+    shutil.rmtree(second.state)
+    triad.start(second)
+    wait_until_whole(triad)
+    assert "Removed the member" in second.said
+
+    third.kill()
+    triad.nodes[2] = new = triad.new_server(ROLES[2])
+    triad.write_license()
+    for node in first, second:
+        node.process.send_signal(signal.SIGHUP)
+    triad.start(new)
+    wait_until_whole(triad)
+    first.kill()
+    assert triad.renews(grant["id"])
+    assert triad.take().status == 201
+
+
+def test_a_new_machine_that_first_reaches_nobody_joins_later(triad):
+    """As behind a closed firewall: it begins a cluster of its own, and is restarted with that."""
+    triad.start()
+    wait_until_whole(triad)
+    grant = triad.take().body
+    first, second, _ = triad.nodes
+    for node in triad.nodes:
+        node.stop()
+    triad.nodes[2] = new = triad.new_server(ROLES[2])
+    triad.write_license()
+    new.restart()
+    wait_until(lambda: any(new.state.glob("etcd/*/member/wal/*.wal")), "it has begun", LIMIT_S)
+    new.stop()
+    triad.start(new, first, second)
+    wait_until_whole(triad)
+    first.kill()
+    assert triad.renews(grant["id"])
+
+
+def test_a_machine_that_is_reset_to_a_snapshot_joins_again(triad):
+    """etcd ends if its leader knows that the member has had more."""
+    triad.start()
+    wait_until_whole(triad)
+    first, _, third = triad.nodes
+    third.stop()
+    snapshot = shutil.copytree(third.state, third.folder / "snapshot")
+    triad.start(third)
+    wait_until_whole(triad)
+    grant = triad.take().body
+    third.stop()
+    shutil.rmtree(third.state)
+    snapshot.rename(third.state)
+    triad.start(third)
+    wait_until_whole(triad)
+    first.kill()
+    assert triad.renews(grant["id"])
+
+
+def test_one_server_grows_to_three(triad):
+    """In the order of the guide. The old one brings its seats."""
+    old = Single(triad)
+    old.run_alone()
+    grant = old.node.take().body
+    old.join()
+    wait_until(lambda: members(old.node), "its member runs", LIMIT_S)
+    triad.start(*old.new)
+    assert_kept(triad, grant)
+
+
+def test_slips_are_refused_before_anything_starts(triad, tmp_path):
+    """A taken port, no program, no certificate."""
+    node = triad.primary
+    flags = node.command[4:]
+
+    def refusal(command, path=PATH):
+        done = palserver(command, *flags, env={"PATH": path})
+        assert done.returncode == 2, done.stderr
+        return done.stderr
+
+    assert "Would serve" in palserver("check", *flags, env={"PATH": PATH}).stdout
+    assert not node.state.exists()
+    with socket.create_server((node.host, triad.etcd_port + 1)):
+        assert "another --etcd-port" in refusal("run")
+    assert "nor on the PATH" in refusal("check", path=str(tmp_path))
+    (node.folder / f"{node.host}-etcd.pem").unlink()
+    assert "palserver etcd-certificates" in refusal("check")
+
+
+def test_a_service_gets_the_program_that_its_installer_has_found(triad):
+    """systemd has another PATH."""
+    unit = palserver("service", *triad.primary.command[4:], env={"PATH": PATH}).stdout
+    assert f" --with-etcd --etcd-program {ETCD} --etcd-port {triad.etcd_port}\n" in unit
+
+
+def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
+    """It would crash the other two. The right program is found without a restart."""
+    triad.start()
+    third, program = triad.nodes[2], tmp_path / "etcd"
+    third.stop()
+    program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
+    program.chmod(0o755)
+    third.command += ["--etcd-program", program]
+    started = members(third)
+    third.restart()
+    wait_until(lambda: "its program is etcd 3.99.1, they run 3." in third.warnings(), "the cause")
+    assert members(third) == started
+    assert triad.take().status == 201
+    program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
+    wait_until_whole(triad)

@@ -1,0 +1,46 @@
+"""The signals of ``LeaseMonitor`` for a status bar, with palserver."""
+
+import pytest
+
+from tests.compat.releases import home
+from tests.support.license_sources import start_site
+from tests.support.processes import Child
+from tests.support.virtual_screen import need
+
+PROGRAM = """
+import sys
+from {binding}.QtCore import QCoreApplication
+from palclient import Client, save_servername
+from palclient.qt import LeaseMonitor
+
+application = QCoreApplication([])
+trial, key, servername, watched = sys.argv[1:]
+with Client(trial_file=trial, publisher_keys=[key]) as client:
+    lease = client.checkout("CAM")
+    monitor = LeaseMonitor(lease if watched == "lease" else client)
+    describe = lambda: "trial" if lease.is_trial else "loan" if lease.is_borrowed else "seat"
+    monitor.changed.connect(lambda lease_id: print(lease_id == lease.id and describe()))
+    for step in (
+        lambda: save_servername(servername),
+        lease.refresh,
+        lease.refresh,
+        lambda: lease.borrow(for_s=600),
+        lambda: lease.borrow(for_s=6000),
+        lease.return_borrowed,
+    ):
+        step()
+        application.processEvents()
+"""
+
+
+@pytest.mark.parametrize("binding, watched", [("PySide6", "lease"), ("PyQt6", "client")])
+def test_each_change_of_the_source_is_a_signal(binding, watched, local_license, tmp_path):
+    need(binding)
+    trial = local_license.write_trial("CAM", shipped=True)
+    with start_site(tmp_path / "site", local_license.key) as site:
+        arguments = (str(trial), local_license.key.public, site.servername, watched)
+        with Child(
+            PROGRAM.format(binding=binding), *arguments, environment=home(tmp_path)
+        ) as child:
+            assert child.end() == 0
+    assert [line.strip() for line in child.said] == ["seat", "loan", "loan", "seat"]

@@ -1,0 +1,163 @@
+"""The time limits of the public calls, on the virtual clock."""
+
+import asyncio
+import inspect
+import json
+import sys
+import threading
+from functools import partial
+
+import pytest
+
+from palclient import AsyncClient, CheckoutDenied, Client, LeaseLost, SeatsTaken, TriadUnavailable
+from palclient.core.flow import Outcome
+from palclient.platforms.clock import monotonic
+from palclient.runtime import event_loop, process_exit, threads
+from palclient.runtime.renewal_thread import RenewalThread
+from tests.support.virtual import scripted_triad
+from tests.support.virtual.runner import Reply
+
+FAULTS = {
+    "refusing": scripted_triad.down(),
+    "silent": scripted_triad.frozen(),
+    "garbled": scripted_triad.garbage(),
+    "resetting": scripted_triad.fails(Outcome.RESET, sent=True),
+    "without quorum": scripted_triad.no_quorum(7),
+    "electing": scripted_triad.electing(7),
+    "overloaded": scripted_triad.overloaded(7, 30),
+}
+each_fault = pytest.mark.parametrize("fault", FAULTS.values(), ids=list(FAULTS))
+about = partial(pytest.approx, abs=0.02)
+
+
+def serve(part, call, now):
+    """Grant everything, with the nonce of the request."""
+    reply = scripted_triad.serves_all(part, call, now)
+    nonce = json.loads(call.request.body or "{}").get("nonce")
+    return Reply(status=reply.status, body={**reply.body, "nonce": nonce})
+
+
+def finish(result):
+    """Return the result of a call of either client."""
+
+    async def wait():
+        return await result
+
+    return asyncio.run(wait()) if inspect.isawaitable(result) else result
+
+
+def took_s(triad, call, error=None):
+    """Return the virtual duration of a call, which must raise ``error`` if one is given."""
+    began = triad.net.now
+    if error is None:
+        finish(call())
+    else:
+        with pytest.raises(error):
+            finish(call())
+    return triad.net.now - began
+
+
+@pytest.fixture
+def triad(monkeypatch):
+    """Run the flows of this thread against a scripted triad. Nothing is renewed."""
+    triad, own = scripted_triad.ScriptedTriad(), threading.current_thread()
+    triad.says("primary", scripted_triad.master(7, serve, ttl_s=100))
+
+    def here(virtual, real):
+        return lambda *given: virtual(*given) if threading.current_thread() is own else real(*given)
+
+    def run(flow, *_):
+        return triad.net.finish(triad.spawn(flow))
+
+    async def run_async(flow, *_):
+        return run(flow)
+
+    swaps = [
+        ("monotonic", monotonic, lambda: triad.net.now),
+        ("run", threads.run, run),
+        ("run", event_loop.run, run_async),
+    ]
+    clients = [
+        each for name, each in tuple(sys.modules.items()) if name.startswith("palclient.client.")
+    ]
+    for module in (*clients, process_exit):
+        for name, real, virtual in swaps:
+            if getattr(module, name, None) is real:
+                monkeypatch.setattr(module, name, here(virtual, real))
+    monkeypatch.setattr(RenewalThread, "start", lambda _: None)
+    monkeypatch.setattr(process_exit, "register", lambda _: None)
+    monkeypatch.setattr("palclient.client.session.Session.close_later", lambda _: None)
+    return triad
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def client(request, triad):  # noqa: ARG001 - it replaces the network
+    """A client of the scripted triad."""
+    return request.param(scripted_triad.SERVERS)
+
+
+@each_fault
+@pytest.mark.parametrize("timeout", [0.2, 7])
+def test_a_checkout_fails_at_its_timeout(triad, client, fault, timeout):
+    """The timeout is an argument of the call, or an option of the client."""
+    triad.parts[:] = [fault] * 3
+    for checkout in (
+        partial(client.checkout, timeout=timeout),
+        client.with_options(timeout=timeout).checkout,
+    ):
+        assert took_s(triad, partial(checkout, "CAD"), TriadUnavailable) == about(timeout)
+
+
+def test_a_timeout_of_zero_does_not_wait(triad, client):
+    """Each node is asked once."""
+    triad.parts[:] = [scripted_triad.down()] * 3
+    assert took_s(triad, lambda: client.checkout("CAD", timeout=0), TriadUnavailable) == about(0)
+
+
+@each_fault
+def test_faulty_nodes_hardly_delay_a_master(triad, client, fault):
+    """One stagger for the checkout, none for the return."""
+    triad.parts[:] = [fault, scripted_triad.master(8, serve), fault]
+    assert took_s(triad, lambda: finish(client.checkout("CAD")).checkin()) < 0.07
+
+
+def test_a_denial_comes_at_once_or_after_wait(triad, client):
+    """The timeout does not prolong it."""
+    triad.says("primary", scripted_triad.denying(7, "seats-taken"))
+    assert took_s(triad, lambda: client.checkout("CAD"), SeatsTaken) == about(0)
+    assert took_s(triad, lambda: client.checkout("CAD", wait=3), SeatsTaken) == about(3)
+    triad.says("primary", scripted_triad.denying(7, "feature-unknown"))
+    assert took_s(triad, lambda: client.checkout("CAD", wait=3), CheckoutDenied) == about(0)
+
+
+@each_fault
+def test_checkin_and_close_give_up_after_2_s(triad, client, fault):
+    """Neither raises."""
+    leases = [finish(client.checkout("CAD")) for _ in range(3)]
+    triad.parts[:] = [fault] * 3
+    assert took_s(triad, leases[0].checkin) == about(2)
+    assert took_s(triad, client.close if isinstance(client, Client) else client.aclose) == about(2)
+
+
+@each_fault
+@pytest.mark.parametrize("clients, limit_s", [(1, 1), (5, 2)])
+def test_the_exit_takes_1_s_for_a_client_and_2_s_in_all(triad, fault, clients, limit_s):
+    """A signal returns the seats in the same way."""
+    leases = [Client(scripted_triad.SERVERS).checkout("CAD") for _ in range(clients)]
+    triad.parts[:] = [fault] * 3
+    sessions = [lease._session for lease in leases]
+    assert took_s(triad, lambda: process_exit.close_each(sessions)) == about(limit_s)
+
+
+def test_wait_lost_ends_at_its_timeout_or_before_the_ttl(triad, monkeypatch):
+    """It needs no renewal thread."""
+    with Client(scripted_triad.SERVERS).checkout("CAD") as lease:
+        net = triad.net
+        monkeypatch.setattr(
+            lease._session.family.changed, "wait", lambda s: net.run_until(net.now + s)
+        )
+        assert took_s(triad, lambda: lease.wait_lost(10)) == about(10)
+        assert took_s(triad, lease.wait_lost) == about(87.75)
+        with pytest.raises(LeaseLost) as caught:
+            lease.ensure_held()
+        assert caught.value.last_confirmed_s_ago == about(97.75)

@@ -1,0 +1,59 @@
+"""The log of attempts is complete and bounded, however long the call takes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from palclient.core.attempt_log import MAX_OLDER, NEWEST, AttemptLog
+from tests.support.core_factories import failed, probe, triad
+from tests.support.virtual.scripted_triad import ScriptedTriad, down
+
+
+def refusals(count: int, one: AttemptLog | None = None) -> AttemptLog:
+    """Return this many refusals, one per second."""
+    log = one or AttemptLog()
+    for second in range(count):
+        log.add(replace(probe("lic1", "refused", f"{second}"), began_s=float(second)))
+    return log
+
+
+def test_a_few_attempts_have_one_entry_each() -> None:
+    """api, Errors: ``.probes`` has each request, its duration and its outcome."""
+    assert [(each.detail, each.times) for each in refusals(NEWEST).probes()] == [
+        (f"{second}", 1) for second in range(NEWEST)
+    ]
+
+
+def test_older_attempts_with_equal_outcomes_share_an_entry() -> None:
+    """api, Errors: an entry has the start of its first, the end of its last, and their number."""
+    probes = AttemptLog()
+    probes.add(probe("lic2", "timed out"))
+    oldest, alike, *newest = refusals(NEWEST + 40, probes).probes()
+    assert oldest == probe("lic2", "timed out")
+    assert alike == replace(probe("lic1", "refused", "39"), times=40)
+    assert [each.detail for each in newest] == [f"{second}" for second in range(40, NEWEST + 40)]
+
+
+def test_the_log_is_bounded_if_every_answer_differs() -> None:
+    """Every number from outside is bounded."""
+    probes = AttemptLog()
+    for number in range(2 * MAX_OLDER):
+        probes.add(probe("lic1", f"problem-{number}"))
+    assert [each.outcome for each in probes.probes()] == [
+        f"problem-{number}" for number in range(MAX_OLDER - NEWEST, 2 * MAX_OLDER)
+    ]
+
+
+def test_the_log_of_a_call_of_15_minutes_counts_every_request() -> None:
+    """``.probes`` is complete."""
+    one: ScriptedTriad = triad(down(), down(), down())
+    error = failed(one, timeout_s=900.0)
+    asked = sum(len(one.times_of(role)) for role in ("primary", "secondary", "tertiary"))
+    assert asked > 1000
+    assert sum(each.times for each in error.probes) == asked
+    assert len(error.probes) == NEWEST + 3
+    assert error.probes[0].began_s == 0.0
+    assert all(
+        f"asked {len(one.times_of(role))} times" in str(error)
+        for role in ("primary", "secondary", "tertiary")
+    )

@@ -1,0 +1,561 @@
+"""Complete flows for checkout, return, status and usage."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from palclient.core.checkout import give_back
+from palclient.core.flow import Call
+from palclient.core.protocol import MAX_PARK_S
+from palclient.core.reports import fetch_status, fetch_usage
+from palclient.core.topology import NodeFailed
+from palclient.errors import (
+    CheckoutDenied,
+    CheckoutTimeout,
+    NoQuorum,
+    NoServerReachable,
+    PalError,
+    ProtocolError,
+    SeatsTaken,
+)
+from palclient.events import Waiting
+from palclient.models import NodeStatus, Role, TriadStatus
+from tests.support.virtual.runner import SILENCE, Reply
+from tests.support.virtual.scripted_triad import (
+    STATUS_OF,
+    Part,
+    ScriptedTriad,
+    denying,
+    down,
+    drops_over,
+    electing,
+    frozen,
+    garbage,
+    grant,
+    ids_of,
+    master,
+    no_quorum,
+    problem,
+    speech,
+    standby,
+)
+
+DENIALS = (
+    "too-many-asked feature-unknown version-not-covered expired not-started excluded not-included"
+).split()
+
+
+def in_turn(*replies: Reply) -> Part:
+    """A master of term 7 that gives these answers in turn, then repeats the last."""
+    left = list(replies)
+    return master(7, lambda _part, _call, _now: left.pop(0) if len(left) > 1 else left[0])
+
+
+def queued(position: int, of: int = 5, poll_s: float = 5.0) -> Reply:
+    """The answer with a position in the queue."""
+    return Reply(status=202, body={"id": "id-1", "position": position, "of": of, "poll_s": poll_s})
+
+
+GRANTED = Reply(status=201, body=grant("id-1"))
+TAKEN = Reply(
+    status=409,
+    body=problem("seats-taken", detail="All 5 seats of CAD are taken.", in_use=5, total=5, code=-4),
+)
+
+
+def one_node(part: Part, *, random: float = 0.0) -> ScriptedTriad:
+    """A triad whose master behaves like this."""
+    made = ScriptedTriad(random=random)
+    made.knows_master()
+    made.says("primary", part)
+    return made
+
+
+# --- the master's no ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", DENIALS)
+def test_a_denial_raises_an_error_with_the_message_of_the_master(name: str) -> None:
+    """Protocol, Problems; G6: no other node is asked."""
+    one = one_node(denying(7, name, detail="Because.", code=-99))
+    with pytest.raises(CheckoutDenied, match=r"CAD: \(-99\) Because\.") as caught:
+        one.checkout(wait_s=60.0)
+    error = caught.value
+    assert (error.feature, error.reason, error.code, error.retryable) == ("CAD", name, -99, False)
+    assert error.advice
+    assert one.counts() == {"primary": 1}
+    assert not one.progress.may_be_taken
+
+
+@pytest.mark.parametrize("name", ["seats-taken", "over-max", "reserved"])
+def test_a_full_pool_raises_seats_taken(name: str) -> None:
+    """api.md: SeatsTaken with ``in_use``, ``total``, ``retry_after_s``."""
+    one = one_node(denying(7, name, in_use=5, total=5, retry_after_s=3))
+    with pytest.raises(SeatsTaken) as caught:
+        one.checkout()
+    error = caught.value
+    assert (error.reason, error.in_use, error.total, error.retry_after_s, error.retryable) == (
+        name,
+        5,
+        5,
+        3.0,
+        True,
+    )
+    assert one.counts() == {"primary": 1}
+    assert not one.progress.may_be_taken
+
+
+@pytest.mark.parametrize(
+    "name", ["bad-request", "too-large", "unsupported-version", "other-request", "id-returned"]
+)
+def test_an_invalid_request_raises_protocol_error(name: str) -> None:
+    """Protocol, Problems: ProtocolError."""
+    one = one_node(denying(7, name))
+    with pytest.raises(ProtocolError, match=name) as caught:
+        one.checkout()
+    assert caught.value.code == -1
+
+
+ENDS: dict[str, type[PalError]] = {
+    **dict.fromkeys(DENIALS, CheckoutDenied),
+    **dict.fromkeys(["seats-taken", "over-max", "reserved"], SeatsTaken),
+    **dict.fromkeys(
+        ["bad-request", "too-large", "unsupported-version", "other-request", "id-returned"],
+        ProtocolError,
+    ),
+    **dict.fromkeys(["no-quorum", "electing"], NoQuorum),
+    **dict.fromkeys(["not-master", "overloaded"], CheckoutTimeout),
+    "lease-unknown": CheckoutDenied,
+}
+
+
+@pytest.mark.parametrize("name", STATUS_OF)
+def test_every_problem_of_the_table_raises_its_error(name: str) -> None:
+    """Protocol, Problems: every name is handled when the only node sends it."""
+    one = one_node(denying(7, name, master="secondary" if name == "not-master" else None))
+    one.says("secondary", down())
+    one.says("tertiary", down())
+    with pytest.raises(PalError) as caught:
+        one.checkout(timeout_s=2.0)
+    assert type(caught.value) is ENDS[name]
+    assert one.most_in_a_second() <= 8
+
+
+def test_a_denial_after_an_unanswered_request_gives_up_the_id() -> None:
+    """The first request may still arrive, and take a seat that becomes free."""
+    one = ScriptedTriad()
+    one.knows_master()
+    one.says("primary", fails_once_then(TAKEN))
+    one.says("secondary", down())
+    one.says("tertiary", down())
+    with pytest.raises(SeatsTaken):
+        one.checkout()
+    assert one.progress.may_be_taken
+
+
+def test_a_denial_while_a_frozen_master_has_the_request_gives_up_the_id() -> None:
+    """A parked request would be dropped with its connection instead."""
+    one = ScriptedTriad()
+    one.knows_master()
+    one.says("primary", frozen())
+    one.says("secondary", denying(8, "seats-taken"))
+    with pytest.raises(SeatsTaken):
+        one.checkout()
+    assert one.progress.may_be_taken
+    parked = ScriptedTriad()
+    parked.knows_master()
+    parked.says("primary", down())
+    parked.says("tertiary", electing(7))
+    parked.at(0.3, "secondary", denying(8, "seats-taken"))
+    with pytest.raises(SeatsTaken):
+        parked.checkout()
+    assert not parked.progress.may_be_taken
+
+
+def fails_once_then(reply: Reply) -> Part:
+    """Lose the answer to the first request: a truncated answer is not JSON."""
+    return in_turn(Reply(body=b'{"node": "27000@pri'), reply)
+
+
+def test_a_request_without_an_answer_is_repeated_with_the_same_id() -> None:
+    """Exactly once: G3."""
+    one = ScriptedTriad()
+    one.knows_master()
+    one.says("primary", fails_once_then(GRANTED))
+    one.says("secondary", down())
+    one.says("tertiary", down())
+    taken = one.checkout()
+    assert taken.sent_at == pytest.approx(one.start + 0.501)
+    assert [ids_of(call) for call in one.asked_of("primary")] == [("id-1",), ("id-1",)]
+    assert one.asked_of("primary")[0].request == one.asked_of("primary")[1].request
+
+
+# --- in line --------------------------------------------------------------------------------------
+
+
+def test_without_wait_a_checkout_does_not_queue() -> None:
+    """api.md: ``wait=0``."""
+    one = one_node(in_turn(TAKEN))
+    with pytest.raises(SeatsTaken):
+        one.checkout()
+    assert json.loads(one.asked_of("primary")[0].request.body)["queue"] is False
+
+
+def test_a_queued_checkout_polls_until_it_is_granted() -> None:
+    """Protocol, 202: every ``poll_s``; each answer has the position."""
+    one = one_node(in_turn(queued(3), queued(2), queued(1), GRANTED))
+    one.checkout(wait_s=60.0)
+    assert one.times_of("primary") == [0.0, 5.001, 10.002, 15.003]
+    assert one.waiting == [
+        Waiting(lease_id="id-1", position=position, of=5) for position in (3, 2, 1)
+    ]
+    assert json.loads(one.asked_of("primary")[0].request.body)["queue"] is True
+    assert one.counts() == {"primary": 4}
+
+
+def test_polls_of_queued_checkouts_have_jitter() -> None:
+    """Early rather than late, since polling keeps the place in the queue."""
+    one = one_node(in_turn(queued(2), GRANTED), random=1.0)
+    one.checkout(wait_s=60.0)
+    assert one.times_of("primary") == [0.0, 3.751]
+
+
+def test_a_checkout_leaves_the_queue_after_wait() -> None:
+    """api.md: SeatsTaken while queued; the place must be given up."""
+    one = one_node(in_turn(queued(3)))
+    with pytest.raises(SeatsTaken, match="place 3 of 5") as caught:
+        one.checkout(wait_s=12.0)
+    assert one.times_of("primary") == [0.0, 5.001, 10.002, 12.0]
+    assert one.took_s == 12.001
+    assert one.progress.may_be_taken
+    assert caught.value.code == -4
+
+
+@pytest.mark.parametrize("poll_s", [0, 1e-9, 0.05])
+def test_a_poll_interval_of_zero_causes_no_storm(poll_s: float) -> None:
+    """Numbers from the server are bounded."""
+    one = one_node(in_turn(queued(3, poll_s=poll_s)))
+    with pytest.raises(SeatsTaken):
+        one.checkout(wait_s=3.0)
+    assert one.most_in_a_second() <= 11
+
+
+def test_a_server_without_a_queue_is_polled_during_wait() -> None:
+    """Protocol: a server without a queue answers 409 to ``queue: true``."""
+    one = one_node(in_turn(TAKEN, TAKEN, GRANTED))
+    one.checkout(wait_s=60.0)
+    assert one.times_of("primary") == [0.0, 1.001, 2.002]
+
+
+@pytest.mark.parametrize(
+    "retry_after_s, second", [(0.001, 0.101), (0.5, 0.501), (7.0, 7.001), (3600.0, 20.0)]
+)
+def test_a_server_without_a_queue_can_set_the_poll_interval(
+    retry_after_s: float, second: float
+) -> None:
+    """Protocol, Problems: ``retry_after_s``, bounded, and within ``wait``."""
+    again = Reply(status=409, body=problem("seats-taken", retry_after_s=retry_after_s))
+    one = one_node(in_turn(again, GRANTED))
+    one.checkout(wait_s=20.0)
+    assert one.times_of("primary") == [0.0, second]
+
+
+def test_polling_a_full_pool_ends_after_wait() -> None:
+    """api.md: the whole call ends within timeout + wait."""
+    one = one_node(in_turn(TAKEN))
+    with pytest.raises(SeatsTaken, match="All 5 seats of CAD are taken"):
+        one.checkout(wait_s=2.5)
+    assert one.took_s == 2.501
+    assert not one.progress.may_be_taken
+
+
+def test_a_checkout_with_unlimited_wait_survives_a_failover() -> None:
+    """api.md: ``wait=None``; each answer of the queue restarts the timeout."""
+    one = one_node(in_turn(queued(1)))
+    one.at(100.0, "primary", down())
+    one.at(104.0, "secondary", master(8))
+    taken = one.checkout(wait_s=float("inf"), timeout_s=10.0)
+    assert taken.grant.term == 8
+    assert 104.0 < one.took_s < 105.0
+
+
+def test_a_master_that_stops_answering_polls_is_a_timeout() -> None:
+    """api.md: CheckoutTimeout; the queued checkout may have been granted."""
+    one = one_node(in_turn(queued(1)))
+    for name in ("primary", "secondary", "tertiary"):
+        one.at(1.0, name, down())
+    with pytest.raises(CheckoutTimeout) as caught:
+        one.checkout(wait_s=60.0, timeout_s=10.0)
+    assert caught.value.code == -7
+    assert one.took_s == 15.001
+    assert one.progress.may_be_taken
+
+
+def test_dead_servers_keep_no_place_in_their_queue() -> None:
+    """Closing what holds nothing costs nothing, so nothing is given up."""
+    one = ScriptedTriad()
+    for name in ("primary", "secondary", "tertiary"):
+        one.says(name, down())
+    with pytest.raises(NoServerReachable):
+        one.checkout(wait_s=60.0, timeout_s=1.0)
+    assert not one.progress.may_be_taken
+
+
+def test_a_queued_checkout_can_be_denied() -> None:
+    """The license may expire meanwhile."""
+    one = one_node(in_turn(queued(1), Reply(status=403, body=problem("expired"))))
+    with pytest.raises(CheckoutDenied) as caught:
+        one.checkout(wait_s=60.0)
+    assert caught.value.reason == "expired"
+
+
+@pytest.mark.parametrize("timeout_s, wait_s", [(0.0, 0.0), (0.3, 0.0), (2.0, 3.0), (10.0, 1.0)])
+@pytest.mark.parametrize(
+    "part",
+    [
+        down(),
+        frozen(),
+        no_quorum(7),
+        electing(7, holds=False),
+        standby("secondary", 7),
+        in_turn(queued(2)),
+        in_turn(TAKEN),
+    ],
+)
+def test_a_checkout_always_ends_within_timeout_plus_wait(
+    part: Part, timeout_s: float, wait_s: float
+) -> None:
+    """api.md: ``timeout=0`` gives each node one attempt."""
+    one = ScriptedTriad()
+    for name in ("primary", "secondary", "tertiary"):
+        one.says(name, part)
+    with pytest.raises(PalError):
+        one.checkout(timeout_s=timeout_s, wait_s=wait_s)
+    assert one.took_s <= (timeout_s or 1.35) + wait_s + 0.002
+    assert one.most_in_a_second() <= 8
+
+
+def test_a_grant_that_does_not_match_is_an_error_and_is_returned() -> None:
+    """ProtocolError names the member, and the id is to be given up."""
+    one = one_node(in_turn(Reply(status=201, body={**grant("id-1"), "nonce": "another"})))
+    with pytest.raises(ProtocolError, match='nonce must be "n" as in the request, got "another"'):
+        one.checkout()
+    assert one.progress.may_be_taken
+
+
+def test_an_interrupted_checkout_must_give_up_its_id() -> None:
+    """KeyboardInterrupt at any step: the progress says so from the first step on."""
+    one = ScriptedTriad()
+    task = one.spawn(one.checkout_flow())
+    assert one.progress.may_be_taken
+    one.net.close(task)
+    assert one.progress.may_be_taken
+    assert [asked.call.id for asked in one.net.cancelled] == [1]
+
+
+# --- give back ------------------------------------------------------------------------------------
+
+
+def returned(one: ScriptedTriad, *ids: str, timeout_s: float = 2.0) -> frozenset[str]:
+    """Return the ids whose return a master confirmed."""
+    return one.run(give_back(ids, one.context, now=one.net.now, timeout_s=timeout_s)).ids
+
+
+def test_a_return_is_one_request_to_the_known_master() -> None:
+    """Protocol: DELETE for one id, POST for many."""
+    one = one_node(master(7))
+    assert returned(one, "a") == {"a"}
+    assert returned(one, "a", "b") == {"a", "b"}
+    assert [call.request.method for call in one.asked_of("primary")] == ["DELETE", "POST"]
+
+
+def test_many_seats_are_returned_in_time_on_a_network_that_drops_large_packets() -> None:
+    """A client that closes has 2 s, and has sent no other batch before."""
+    ids = {f"id-{number}" for number in range(200)}
+    assert returned(one_node(drops_over(12)), *ids) == ids
+
+
+def test_a_return_ends_in_time_and_raises_nothing() -> None:
+    """``checkin()`` always returns within 2 s."""
+    for part in (
+        down(),
+        frozen(),
+        no_quorum(7),
+        garbage(),
+        denying(7, "bad-request"),
+        denying(7, "boiler-exploded"),
+    ):
+        one = one_node(part)
+        for name in ("secondary", "tertiary"):
+            one.says(name, part)
+        assert returned(one, "a") == frozenset()
+        assert one.took_s <= 2.0
+
+
+def test_ids_that_were_not_requested_do_not_count_as_returned() -> None:
+    """A reply confirms only what was requested."""
+    one = one_node(in_turn(Reply(body={"results": {"a": True, "zzz": True}})))
+    assert returned(one, "a", "b") == {"a"}
+
+
+def test_a_seat_that_was_no_longer_held_counts_as_returned() -> None:
+    """Protocol: False is no error."""
+    assert returned(one_node(in_turn(Reply(body={"returned": False}))), "a") == {"a"}
+
+
+def test_a_return_survives_a_failover() -> None:
+    """It is parked like any request."""
+    one = one_node(down())
+    one.at(0.4, "secondary", master(8))
+    assert returned(one, "a") == {"a"}
+    assert one.took_s == 0.401
+
+
+# --- usage and status -----------------------------------------------------------------------------
+
+
+def test_usage_comes_from_the_master() -> None:
+    """Protocol: 421 elsewhere."""
+    one = ScriptedTriad()
+    one.says("primary", standby("secondary", 8))
+    one.says("secondary", master(8))
+    assert one.run(fetch_usage(one.context, now=one.net.now, timeout_s=5.0)) == ()
+    assert one.counts() == {"primary": 1, "secondary": 1}
+
+
+def test_usage_ends_as_a_checkout_does() -> None:
+    """api.md: TriadUnavailable and ProtocolError."""
+    one = ScriptedTriad()
+    for name in ("primary", "secondary", "tertiary"):
+        one.says(name, down())
+    with pytest.raises(NoServerReachable, match="tried usage"):
+        one.run(fetch_usage(one.context, now=one.net.now, timeout_s=1.0))
+    odd = one_node(denying(7, "feature-unknown"))
+    with pytest.raises(ProtocolError):
+        odd.run(fetch_usage(odd.context, now=odd.net.now, timeout_s=1.0))
+
+
+def state(name: str, *, term: int = 7, quorum: bool = True) -> Part:
+    """A node that reports this state."""
+
+    def answers(_part: Part, _call: Call, _now: float) -> Reply:
+        return Reply(body={"state": name, "quorum": quorum, "master": "primary"})
+
+    return master(term, answers)
+
+
+def seen(
+    *parts: Part, servers: str = "27000@lic1,27001@lic2,27002@lic3"
+) -> tuple[ScriptedTriad, TriadStatus]:
+    """Return the status of a triad whose nodes behave like this."""
+    one = ScriptedTriad(servers=servers)
+    for name, part in zip(("primary", "secondary", "tertiary"), parts, strict=False):
+        one.says(name, part)
+    return one, one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
+
+
+def test_a_status_asks_every_node_at_once() -> None:
+    """api.md: ``status``; a silent node is ``unreachable``, not an error."""
+    one, found = seen(state("master"), frozen(), down())
+    assert [node.state for node in found.nodes] == ["master", "unreachable", "unreachable"]
+    assert [node.reachable for node in found.nodes] == [True, False, False]
+    assert "timed out" in found.nodes[1].detail
+    assert "refused" in found.nodes[2].detail
+    assert found.master == found.nodes[0]
+    assert (found.nodes[0].role, found.nodes[0].master, found.nodes[0].term) == (
+        Role.PRIMARY,
+        Role.PRIMARY,
+        7,
+    )
+    # The silent node is asked once more, on a new connection.
+    assert one.took_s == 2.0
+    assert one.counts() == {"primary": 1, "secondary": 2, "tertiary": 1}
+
+
+def test_of_two_masters_in_a_status_the_higher_term_counts() -> None:
+    """T7; protocol, Identity."""
+    assert (
+        seen(state("master", term=7), state("master", term=8), down())[1].master
+        == seen(down(), state("master", term=8), down())[1].master
+    )
+    assert seen(state("master"), state("master"), down())[1].master is None
+    assert seen(state("master", quorum=False), state("dreaming"), down())[1].master is None
+
+
+def test_a_foreign_server_is_unreachable_with_a_reason() -> None:
+    """Protocol: such a reply counts as no answer."""
+    _, found = seen(garbage(), denying(7, "bad-request"), fails_once_then(TAKEN))
+    assert [node.state for node in found.nodes] == ["unreachable"] * 3
+    assert "must be JSON" in found.nodes[0].detail
+    assert isinstance(found.nodes[1], NodeStatus)
+
+
+def test_a_status_identifies_the_master() -> None:
+    """The next checkout is one request."""
+    one, _ = seen(state("standby", term=8), state("master", term=8), state("standby", term=8))
+    assert one.knowledge.topology.master == 1
+
+
+def test_a_status_finds_a_server_without_a_port_among_ten_and_forgets_one_that_is_gone() -> None:
+    """N2; T13: it takes another port when it starts again."""
+    one = ScriptedTriad(servers="@lic1")
+    one.listens[0] = 27003
+    one.says("primary", state("master"))
+    found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
+    assert (found.nodes[0].endpoint.port, found.nodes[0].state) == (27003, "master")
+    assert one.knowledge.topology.nodes[0].port == 27003
+    one.listens[0] = 27004
+    assert (
+        one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].state
+        == "unreachable"
+    )
+    assert (
+        one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0)).nodes[0].endpoint.port
+        == 27004
+    )
+
+
+def test_an_answer_on_one_port_outweighs_silence_on_the_others() -> None:
+    """N2: a firewall may drop requests to the nine others."""
+    one = ScriptedTriad(servers="@lic1")
+    one.listens[0], one.elsewhere = 27003, SILENCE
+    one.says("primary", state("master"))
+    found = one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
+    assert (found.nodes[0].state, found.nodes[0].endpoint.port) == ("master", 27003)
+    assert one.knowledge.topology.nodes[0].port == 27003
+
+
+def test_a_status_may_spend_its_whole_timeout_on_connecting() -> None:
+    """A node behind a slow name server is not unreachable, and there is no other node to try."""
+    calls = next(fetch_status(ScriptedTriad().context, now=10.0, timeout_s=5.0)).start
+    assert [call.connect_by for call in calls] == [15.0] * 3
+
+
+def test_after_a_failed_master_a_status_is_still_asked_of_all() -> None:
+    """Knowledge of failures concerns requests to the master only."""
+    one = ScriptedTriad()
+    one.knows_master()
+    one.knowledge.learn(NodeFailed(node=0, term=7))
+    one.run(fetch_status(one.context, now=one.net.now, timeout_s=2.0))
+    assert one.counts() == {"primary": 1, "secondary": 1, "tertiary": 1}
+
+
+def test_a_request_is_parked_for_at_most_30_s() -> None:
+    """Protocol, Parking."""
+    one = ScriptedTriad()
+    for name in ("primary", "secondary", "tertiary"):
+        one.says(name, electing(7))
+    one.at(200.0, "secondary", master(8))
+    one.checkout(timeout_s=300.0)
+    waits = {dict(call.request.headers).get("Prefer") for call in one.asked_of("secondary")}
+    assert waits == {f"wait={MAX_PARK_S}"}
+
+
+def test_a_grant_of_another_id_counts_as_no_answer() -> None:
+    """The node confuses its clients."""
+    one = one_node(in_turn(Reply(status=201, body={**speech(), **grant("another")}), GRANTED))
+    one.says("secondary", down())
+    one.says("tertiary", down())
+    assert one.checkout().grant.id == "id-1"

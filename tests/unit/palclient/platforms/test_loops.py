@@ -1,0 +1,44 @@
+"""The event loop of servers."""
+
+import asyncio
+import socket
+import struct
+
+from palclient.platforms.loops import new_server_loop
+from tests.support.faulty_servers import LINGER
+
+
+def test_a_port_outlives_connections_that_are_reset(caplog):
+    """A port scanner or a health check resets connections before they are accepted."""
+
+    class Greeter(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.write(b"hello")
+            transport.close()
+
+    async def main():
+        async with await asyncio.get_running_loop().create_server(
+            Greeter, "127.0.0.1", 0
+        ) as server:
+            address = server.sockets[0].getsockname()
+            for _ in range(20):
+                with socket.create_connection(address) as sock:
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER, 1, 0))
+            reader, writer = await asyncio.open_connection(*address)
+            said = await reader.read()
+            writer.close()
+            await writer.wait_closed()
+            return said
+
+    with asyncio.Runner(loop_factory=new_server_loop) as runner:
+        assert runner.run(main()) == b"hello"
+    assert not caplog.records
+
+
+def test_no_timer_runs_early():
+    """The clock of Windows ticks every 16 ms, and asyncio would not wait for less."""
+    with asyncio.Runner(loop_factory=new_server_loop) as runner:
+        for _ in range(5):
+            before = runner.get_loop().time()
+            runner.run(asyncio.sleep(0.002))
+            assert runner.get_loop().time() > before

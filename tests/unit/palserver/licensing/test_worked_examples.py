@@ -1,0 +1,103 @@
+"""The examples in the docstrings of the licensing rules are true."""
+
+import doctest
+from dataclasses import replace
+
+import pytest
+
+from palclient.licenses.options import addresses, names
+from palserver.licensing import reservations, seat_choice, served_lines
+from palserver.licensing.free_seats import FreeSeats
+from palserver.licensing.seat_choice import SeatChoice
+from palserver.model.license_lines import LicensedLine, all_spans
+from palserver.model.requests import Checkout
+from tests.support.virtual.master import DAY_S, Master
+
+
+def licensed(*terms, **policy):
+    return Master("\n".join(f"INCREMENT A acme {each}" for each in terms), **policy)
+
+
+def holders(master):
+    return {seat.index: seat.grant.id for seat in master.table.held() if seat.feature == "A"}
+
+
+def count_free(master, version):
+    spans = all_spans(master.config.lines["A"])
+    free_seats = FreeSeats(master.table, master.service.state.groups, "A", spans, None)
+    return free_seats.offer(Checkout(id="x", feature="A", version=version, count=1, holder={})).free
+
+
+@pytest.mark.parametrize("module", [addresses, names, reservations, seat_choice, served_lines])
+def test_the_doctests_run(module):
+    tried = doctest.testmod(module)
+    assert (tried.failed, tried.attempted > 0) == (0, True)
+
+
+def test_two_holders_move_for_one_checkout():
+    master = licensed("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
+    for name, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
+        assert master.take(name, version=version) == 201
+    master.give("gone")
+    assert holders(master) == {1: "ann", 2: "bob"}
+    assert master.take("new", version="3.0") == 201
+    assert holders(master) == {0: "ann", 1: "bob", 2: "new"}
+
+
+def test_a_holder_leaves_rival_orders_that_carry_their_limit():
+    master = licensed("1.0 permanent 4")
+    lines = (
+        LicensedLine(version="1.0", seats=2, rivalry="A"),
+        LicensedLine(version="1.0", seats=1),
+        LicensedLine(version="2.0", seats=1, rivalry="A", rival=1),
+    )
+    master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
+    assert (master.take("ann"), master.take("bob")) == (201, 201)
+    assert holders(master) == {0: "ann", 1: "bob"}
+    assert master.take("new", version="2.0") == 201
+    assert holders(master) == {1: "bob", 2: "ann", 3: "new"}
+
+
+@pytest.mark.parametrize("kept, order", [(0, [0, 1, 2]), (1, [0, 2, 1])])
+def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
+    master = licensed("2.0 permanent 2 sort=1", "1.0 permanent 1")
+    spans, state = all_spans(master.config.lines["A"]), master.service.state
+    pool = {"feature": "A", "lines": master.config.lines, "licensed": spans, "fitting": spans}
+    choice = SeatChoice(table=master.table, groups=state.groups, holder={}, **pool)
+    assert list(choice.free(kept)) == order
+
+
+def test_a_lease_of_an_old_version_leaves_the_new_seat_free_but_a_loan_does_not():
+    master = licensed("1.0 permanent 5", "2.0 permanent 2 BORROW")
+    master.take("many", version="1.0", count=5)
+    assert (master.take("old", version="1.0"), master.take("new", version="2.0")) == (201, 201)
+    master.give("many")
+    assert count_free(master, "2.0") == 1
+    master.give("old", "new")
+    assert master.take("loans", version="1.0", count=2, for_s=60) == 201
+    assert (count_free(master, "2.0"), count_free(master, "1.0")) == (0, 5)
+
+
+def test_only_the_leases_beyond_the_remaining_line_end():
+    master = licensed("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
+    assert [master.take(name) for name in "abcd"] == [201] * 4
+    master.wait(3 * DAY_S)
+    assert master.renew(*"abcd") == ["b", "c", "d"]
+
+
+@pytest.mark.parametrize("step, answer", [(1, 201), (-1, "over-max")])
+def test_a_max_for_one_user_counts_only_above_the_max_for_all(step, answer):
+    options = "\n".join(["MAX 5 A USER ann", "MAX 2 A USER ALL_USERS"][::step])
+    assert licensed("1.0 permanent 9", options=options).take("a", count=5) == answer
+
+
+@pytest.mark.parametrize("shares_suite, of_suite", [(False, 0), (True, 1)])
+def test_the_way_with_the_fewest_further_seats_is_taken(shares_suite, of_suite):
+    master = Master(
+        'PACKAGE S acme 1 COMPONENTS="A B" OPTIONS=SUITE\n'
+        "FEATURE S acme 1 permanent 5 SUITE_DUP_GROUP=U sort=1\nFEATURE A acme 1 permanent 5"
+    )
+    if shares_suite:
+        assert master.take("b", feature="B") == 201
+    assert master.take("a") == 201
+    assert bool(master.table.holding("suite:a")) == bool(of_suite)
