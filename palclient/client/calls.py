@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from palclient.client.arguments import CheckoutArguments, new_id
 from palclient.client.following import FollowingCall, ask_for_seats
-from palclient.client.origin import Move
+from palclient.client.origin import Move, get_origin
 from palclient.client.route import Route
 from palclient.client.session import Session
 from palclient.client.settings import Settings
@@ -99,7 +99,7 @@ def borrow_flow(
         call = _begin_call(lease, arguments.limits)
 
     def ask(call: FollowingCall) -> Flow[BorrowedSeat]:
-        if lease is not None and lease.origin.session is not call.session:
+        if lease is not None and get_origin(lease).session is not call.session:
             yield from _move_now(lease, call.session, call.limits.timeout_s)
         # The former id may have been returned, and servers then refuse it.
         request = replace(arguments.request, id=new_id())
@@ -115,7 +115,7 @@ def _begin_call(record: LeaseRecord, limits: WaitLimits) -> FollowingCall:
     the lease has a loan or ``reacquire="never"``, the request is repeated only at servers with the
     same cluster id as the lease's grant.
     """
-    origin, grant = record.origin, record.grant
+    origin, grant = get_origin(record), record.grant
     is_tied = grant.borrowed_until or not record.reacquire
     may_go = (lambda cluster: cluster == grant.cluster) if is_tied else None
     return FollowingCall(origin.session, origin.settings, limits, record, may_go)
@@ -126,13 +126,13 @@ def _move_now(record: LeaseRecord, target: Session, timeout_s: float) -> Flow[No
 
     Raises the errors of a checkout if those servers give no seats.
     """
-    former = record.origin.session
-    move = Move(record, target, lambda: record.origin.session is former)
+    former = get_origin(record).session
+    move = Move(record, target, lambda: get_origin(record).session is former)
     try:
         yield from ask_for_seats(move, timeout_s)
     except PalError:
         # The renewal thread may have moved the lease meanwhile, to the last free seat.
-        if record.origin.session is not target:
+        if get_origin(record).session is not target:
             raise
     finally:
         move.close()

@@ -113,7 +113,7 @@ class BaseClient(Generic[Injected]):
         connector, new_dispatcher = Connector(tls, adapt, keys), self._new_dispatcher
 
         # It must not refer to the client, which could then not be collected.
-        def new_family() -> Family:
+        def new_family() -> Family[Session]:
             listeners = Listeners(listener, new_dispatcher)
             keeps_orphans = orphans == "keep"
             return Family(retry, listeners, Follower, keeps_orphans=keeps_orphans)

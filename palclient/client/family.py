@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from palclient import logs
 from palclient.client.listeners import Listeners, Tally
 from palclient.client.route import UNSET, Address, Connector, Route
+from palclient.client.settings import Settings
 from palclient.config import Config
 from palclient.core.retry import RetryPolicy
 from palclient.core.topology import Knowledge
@@ -20,7 +21,31 @@ from palclient.runtime.parent_check import new_parent_check
 from palclient.values import replace
 
 
-class Family:
+class AnySession(Protocol):
+    """The part of a ``Session`` that its family uses."""
+
+    route: Route
+
+    def note_new_cluster(self) -> None:
+        """Mark the leases as lost, because the servers now report another cluster ID."""
+
+
+class AnyFollower(Protocol):
+    """The part of a ``Follower`` that the layers below it use."""
+
+    settings: Settings | None
+
+    def start(self, urgent: Settings | None = None) -> None:
+        """Start rereading the settings in the background. Does not block."""
+
+    def note_unanswered(self) -> bool:
+        """Reread the settings because a background request got no response; return False."""
+
+
+Member = TypeVar("Member", bound=AnySession)
+
+
+class Family(Generic[Member]):
     """The sessions of a client, and the listeners, counts, locks and routes that they share.
 
     A client begins with one session. When its settings name other servers, it opens a second
@@ -29,7 +54,7 @@ class Family:
     ``palclient.checkout`` creates all share one family.
 
     Attributes:
-        sessions: The ``Session`` objects. They are typed ``Any`` to avoid a circular import.
+        sessions: The ``Session`` objects.
         new_follower: Makes a session's ``Follower``, which reads the settings again on failures.
         lock: The one lock of all sessions' lease tables. Under it, a lease moves from one table to
             another atomically.
@@ -43,7 +68,7 @@ class Family:
         self,
         policy: RetryPolicy,
         listeners: Listeners,
-        new_follower: Callable[[Any], Any],
+        new_follower: Callable[[Member], AnyFollower],
         *,
         keeps_orphans: bool,
     ) -> None:
@@ -52,7 +77,7 @@ class Family:
         self.new_follower = new_follower
         self.has_parent = (lambda: True) if keeps_orphans else new_parent_check()
         self.pid = os.getpid()
-        self.sessions: list[Any] = []
+        self.sessions: list[Member] = []
         self.is_closed = False
         self.tally = Tally()
         self.lock = new_lock()
@@ -125,14 +150,14 @@ class Family:
 
     def _note_new_master(self, knowledge: Knowledge, event: MasterChanged) -> None:
         self.tally.add(failovers=1)
-        self.report(event, lambda session: session.knowledge is knowledge)
+        self.report(event, lambda session: session.route.knowledge is knowledge)
 
     def _note_new_cluster(self, knowledge: Knowledge) -> None:
         for session in tuple(self.sessions):
-            if session.knowledge is knowledge:
+            if session.route.knowledge is knowledge:
                 session.note_new_cluster()
 
-    def report(self, event: Event, concerns: Callable[[Any], bool] | None = None) -> None:
+    def report(self, event: Event, concerns: Callable[[Member], bool] | None = None) -> None:
         """Log an event, and pass it to the ``on_event`` listeners. Does not block.
 
         Pass ``concerns`` for an event that belongs to no single lease, such as a change of master.

@@ -25,7 +25,7 @@ from typing import NamedTuple, TypeVar
 from palclient import logs
 from palclient.client.arguments import new_id
 from palclient.client.explaining import describe_redirect, explain_error
-from palclient.client.origin import Move
+from palclient.client.origin import Move, get_origin
 from palclient.client.route import Address, MasterAnswer, Route
 from palclient.client.session import Session, open_session
 from palclient.client.settings import Settings
@@ -131,7 +131,7 @@ def choose_session(
             flow = fetch_cluster(route.new_context(), asked, now=monotonic(), timeout_s=half_s)
             unlicensed = features - (yield from flow)[1]
     # Default clients share a session, and the leases of other INI files must not follow this one.
-    is_alone = all(each.origin.settings is settings for each in records)
+    is_alone = all(get_origin(each).settings is settings for each in records)
     # If its servers have never answered, those of the route may be the same. But the running
     # checkouts of other default clients must not go there on that chance.
     known = session.list_clusters()
@@ -178,14 +178,14 @@ def take_new_key(record: LeaseRecord) -> Flow[bool]:
     Returns True if the lease has switched. If the servers or other settings have changed as well as
     the key, the lease is left as it is and the result is False.
     """
-    session, settings = record.origin.session, record.origin.settings
+    session, settings = get_origin(record).session, get_origin(record).settings
     yield from settings.read_flow(KEY_READ_S, fresh_s=KEY_READ_S)
     former, route = session.route, settings.route
     if route is not None and route.knowledge is former.knowledge:
         lead = yield from choose_session(session, settings, route, 0.0)
         if lead.session is not session:
-            record.origin.transfer(record, lead.session)
-    return record.origin.session.route is not former
+            get_origin(record).transfer(record, lead.session)
+    return get_origin(record).session.route is not former
 
 
 def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow[None]:
@@ -194,18 +194,18 @@ def ask_for_seats(move: Move, timeout_s: float, *, queues: bool = False) -> Flow
     With ``queues``, the request takes a place in the queue of a full pool. Raises PalError.
     """
     record, target = move.record, move.target
-    former = record.origin.session.route
+    former = get_origin(record).session.route
 
     def report_place(place: Waiting) -> None:
         target.leases.emit(replace(place, lease_id=record.id))
 
     request, limits = replace(move.request, queue=queues), WaitLimits(timeout_s=timeout_s)
-    context = target.context_for(record.origin.policy)
+    context = target.context_for(get_origin(record).policy)
     result = yield from checkout(
         request, context, limits, move, now=monotonic(), on_waiting=report_place
     )
     if move.adopt(result.grant, result.sent_at):
-        record.origin.settings.note_served(former, target.route)
+        get_origin(record).settings.note_served(former, target.route)
 
 
 class FollowingCall:
@@ -308,7 +308,7 @@ class FollowingCall:
         if lead.session is not session and (self.may_go is None or self.may_go(lead.cluster)):
             self.session = lead.session
             if record is not None and lead.has_seat_of(record):
-                record.origin.transfer(record, lead.session)
+                get_origin(record).transfer(record, lead.session)
         return has_left or self.session.route is not self._asked
 
     def _explain(self, error: PalError, asked_at: float) -> Flow[PalError]:
@@ -422,14 +422,14 @@ class Follower:
         found = leases.list_without_seat()
         route = self._session.route
         self._waiting = [
-            each for each in found if each.origin and each.origin.settings.may_leave(route)
+            each for each in found if each.origin and get_origin(each).settings.may_leave(route)
         ]
         for record in self._waiting:
-            groups.setdefault(record.origin.settings, []).append(record)
+            groups.setdefault(get_origin(record).settings, []).append(record)
         return groups
 
     def _stop_moving(self, record: LeaseRecord, error: PalError | None = None) -> None:
-        record.origin.redirect_error = error
+        get_origin(record).redirect_error = error
         if (move := self._moves.pop(record.id, None)) is not None:
             move.close()
 
@@ -467,11 +467,11 @@ class Follower:
         for record in filter(leases.lacks_seat, records):
             kind = (record.grant.feature, record.version, record.count, record.holder)
             if lead.has_seat_of(record):
-                record.origin.transfer(record, lead.session)
+                get_origin(record).transfer(record, lead.session)
             elif kind in denials and not record.queues:
                 # Leases with equal requests share one denial, or a full pool would get thousands of
                 # requests.
-                record.origin.redirect_error = denials[kind]
+                get_origin(record).redirect_error = denials[kind]
             elif record.reacquire and (error := (yield from self._ask(record, lead.session))):
                 denials[kind] = error
                 if isinstance(error, SeatsTaken) and record.queues:
@@ -486,7 +486,7 @@ class Follower:
 
         Returns None on success, or else the error of those servers.
         """
-        origin, move = record.origin, self._moves.get(record.id)
+        origin, move = get_origin(record), self._moves.get(record.id)
         if move is None or move.target is not target:
             self._stop_moving(record, origin.redirect_error)
             is_wanted = partial(self._session.leases.lacks_seat, record)

@@ -19,6 +19,7 @@ from palclient.client.arguments import (
 from palclient.client.calls import borrow_flow, return_loan_flow
 from palclient.client.explaining import describe_redirect
 from palclient.client.moving import Refresh, SourceFinder
+from palclient.client.origin import get_origin
 from palclient.client.session import Session
 from palclient.config import TypedServers
 from palclient.core.checkout import WaitLimits
@@ -45,8 +46,8 @@ class BaseLease:
     @property
     def _session(self) -> Session:
         """The session that holds the lease now. It changes if the lease moves to other servers."""
-        origin: SourceFinder | None = self._record.origin
-        return self._first_session if origin is None else origin.session
+        origin = self._record.origin
+        return origin.session if isinstance(origin, SourceFinder) else self._first_session
 
     @property
     def id(self) -> str:
@@ -183,7 +184,7 @@ class BaseLease:
         error = LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s, feature=feature)
         if not is_returned:
             error.cause, origin = self._find_cause(), self._record.origin
-            if origin is not None and origin.session.has_servers:
+            if isinstance(origin, SourceFinder) and origin.session.has_servers:
                 route, why = origin.session.route, origin.redirect_error
                 error.advice = describe_redirect(route, origin.settings, why).strip()
                 if not error.advice and isinstance(self._record.error, TriadUnavailable):
@@ -193,7 +194,8 @@ class BaseLease:
     def _find_cause(self) -> str:
         record = self._record
         if not self.is_local:
-            if isinstance(denial := record.origin and record.origin.redirect_error, CheckoutDenied):
+            denial = record.origin and get_origin(record).redirect_error
+            if isinstance(denial, CheckoutDenied):
                 return denial.reason
             return record.denial or ("loan-ended" if self.is_borrowed else "")
         # A user whose site has the feature, or may have it, is not told to buy it.
@@ -249,7 +251,7 @@ class BaseLease:
         if self._session.is_foreign or record.phase is Phase.RETURNED:
             self.ensure_held()
         limits = WaitLimits(
-            timeout_s=record.origin.timeout_s if timeout is None else check_timeout(timeout),
+            timeout_s=get_origin(record).timeout_s if timeout is None else check_timeout(timeout),
             wait_s=inf if wait is None else check_timeout(wait),
         )
         if record.touched_at < inf:
@@ -276,7 +278,7 @@ class BaseLease:
         request = replace(record.request(), id=new_id(), count=self.count, ttl_s=None, reclaim=None)
         arguments = CheckoutArguments(request=request, limits=limits, reacquire=False)
         session.family.listeners.bind()
-        settings, policy = record.origin.settings, session.context.policy
+        settings, policy = get_origin(record).settings, session.context.policy
         return borrow_flow(session, settings, arguments, policy, for_s, record=record)
 
     def _return_borrowed_flow(self, timeout: float) -> Flow[None]:

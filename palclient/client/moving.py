@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from palclient.client.arguments import make_closed_error, new_id
 from palclient.client.choosing import Choice
 from palclient.client.following import KEY_READ_S, FollowingCall, choose_session, take_new_key
-from palclient.client.origin import Move, Origin
+from palclient.client.origin import Move, Origin, get_origin
 from palclient.client.route import Route
 from palclient.client.session import Session, open_session
 from palclient.config import TypedServers
@@ -141,7 +141,7 @@ def get_local_license(record: LeaseRecord) -> LocalLicense | None:
 
     Returns None for a lease whose source is a server or a loan.
     """
-    use = record.origin.session.leases.find_use(record.id)
+    use = get_origin(record).session.leases.find_use(record.id)
     return getattr(use, "found", None)
 
 
@@ -149,7 +149,7 @@ class _LeaseChoice(Choice):
     """Tries a running lease's possible sources, and moves the lease to the first that has seats."""
 
     def __init__(self, record: LeaseRecord) -> None:
-        super().__init__(record.origin, replace(record.request(), reclaim=None))
+        super().__init__(get_origin(record), replace(record.request(), reclaim=None))
         self.record = record
 
     def use_local(self, found: LocalLicense, source: Source) -> bool:

@@ -105,6 +105,13 @@ class Origin:
             target.leases.drop(record.id)
 
 
+def get_origin(record: LeaseRecord) -> Origin:
+    """Return the `Origin` of a checked-out lease, which ``core`` knows only by its callbacks."""
+    origin: object = record.origin
+    assert isinstance(origin, Origin)
+    return origin
+
+
 class Move(CheckoutProgress):
     """A running lease's request for seats, which are to replace the lease's present source.
 
@@ -148,7 +155,7 @@ class Move(CheckoutProgress):
         """
         record = self.record
         may_be_held = record.phase is not Phase.LOST or record.reacquire
-        return may_be_held and record.origin.session.leases.has_id(record, self.request.id)
+        return may_be_held and get_origin(record).session.leases.has_id(record, self.request.id)
 
     def send(self, asking: Flow[Served | Unanswered]) -> Flow[Served | Unanswered]:
         """Run the request ``asking``, and note whether a master may have granted seats to it."""
@@ -165,13 +172,13 @@ class Move(CheckoutProgress):
         """
         record, target = self.record, self.target
         with target.leases.lock:
-            leases = record.origin.session.leases
+            leases = get_origin(record).session.leases
             if not (leases.has(record.id) and self._is_wanted()):
                 return False
             same_seat = is_same_seat(grant, record.grant)
             former = leases.take_out(record, monotonic(), keeps_id=grant.id == record.grant.id)
             target.leases.hold_granted(record, grant, sent_at)
-            record.origin.enter(record, target)
+            get_origin(record).enter(record, target)
             self.may_be_taken = False
         if former is not None:
             former.end()

@@ -15,7 +15,7 @@ from weakref import ref
 
 from palclient import logs
 from palclient.client.arguments import make_closed_error
-from palclient.client.family import Family
+from palclient.client.family import AnyFollower, Family
 from palclient.client.returns import CHECKIN_S, Returns
 from palclient.client.route import Route, draw_random, isolate
 from palclient.config import Config
@@ -56,7 +56,7 @@ class Session:
         is_retired: True if the session was removed from its family because it was unused.
     """
 
-    def __init__(self, family: Family, route: Route) -> None:
+    def __init__(self, family: Family[Session], route: Route) -> None:
         self.family = family
         self.route = route
         self.has_servers = route is not family.unset_route
@@ -67,7 +67,7 @@ class Session:
         self.has_reported = False
         # The running flows of callers; ``close_flow`` stops them.
         self.runs: set[Stoppable] = set()
-        self.follower = family.new_follower(self)
+        self.follower: AnyFollower = family.new_follower(self)
         self._listeners = family.listeners
         self._tally = family.tally
         self.leases: LeaseTable = LeaseTable(
@@ -466,7 +466,7 @@ class Session:
         self.renewal_thread.wake()
 
 
-def open_session(family: Family, route: Route) -> Session:
+def open_session(family: Family[Session], route: Route) -> Session:
     """Return the family's session for a route, or create it. Raises ClientClosed.
 
     Creating a session also shuts down the family's unused sessions, except the latest 8. Otherwise
@@ -476,7 +476,6 @@ def open_session(family: Family, route: Route) -> Session:
         # Closing sets this under the lock, so it either sees the new session or prevents it.
         if family.is_closed:
             raise make_closed_error()
-        session: Session
         for session in family.sessions:
             if session.route is route:
                 return session

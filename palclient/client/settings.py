@@ -9,11 +9,10 @@ from copy import copy
 from functools import lru_cache
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from palclient import logs
 from palclient.client import wall_clock
-from palclient.client.family import Family
 from palclient.client.route import Connector, Route
 from palclient.config import (
     PATH_VARIABLES,
@@ -41,6 +40,24 @@ FIRST_POLL_S, POLL_S = 0.0005, 0.01
 GONE_S = 10.0
 
 
+class Routes(Protocol):
+    """The part of a ``Family`` that keeps its routes."""
+
+    def find_route(
+        self,
+        config: Config,
+        connector: Connector,
+        former: Route | None,
+        *,
+        warns: bool = True,
+        checks: bool = False,
+    ) -> Route:
+        """Return the route for a configuration. Blocks; raises ConfigError."""
+
+    def renew_route(self, route: Route) -> Route:
+        """Replace ``route`` by a copy that knows no master or cluster ID, and return the copy."""
+
+
 class Settings:
     """Finds a client's settings in its INI files, and keeps the latest usable result.
 
@@ -62,10 +79,10 @@ class Settings:
             the application.
     """
 
-    def __init__(self, search: Mapping[str, Any], connector: Connector, family: Family) -> None:
+    def __init__(self, search: Mapping[str, Any], connector: Connector, routes: Routes) -> None:
         self.search = search
         self.connector = connector
-        self.family = family
+        self._routes = routes
         self.config: Config | None = None
         self.route: Route | None = None
         self.current: Route | None = None
@@ -92,7 +109,7 @@ class Settings:
         search = self.search if typed is None else {**self.search, "servers": typed}
         try:
             config = found or find_servername(**search)
-            route = self.family.find_route(config, self.connector, self.route, warns=found is None)
+            route = self._routes.find_route(config, self.connector, self.route, warns=found is None)
         except ConfigError as error:
             self.error = copy(error)
             raise
@@ -108,7 +125,7 @@ class Settings:
 
         Reading the copy does not change this object.
         """
-        other = Settings(self.search, self.connector, self.family)
+        other = Settings(self.search, self.connector, self._routes)
         other.route = self.route
         return other
 
@@ -171,7 +188,7 @@ class Settings:
         time ``since``.
         """
         if self.route is not None and self.route.knowledge.is_superseded:
-            self.route = self.family.renew_route(self.route)
+            self.route = self._routes.renew_route(self.route)
         if not (self.is_fixed or self._is_reading or self._read_at > since):
             self._is_reading = True
             self._read_at = monotonic()
@@ -211,7 +228,7 @@ class Settings:
             return
         self._overruled = None
         is_first = self.config is None
-        route = self.family.find_route(found, self.connector, self.route, checks=not is_first)
+        route = self._routes.find_route(found, self.connector, self.route, checks=not is_first)
         if is_first:
             self._freeze(found, self._environment)
         self._keep(found, route)

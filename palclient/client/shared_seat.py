@@ -19,6 +19,7 @@ from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_time
 from palclient.client.client import Client
 from palclient.client.default_clients import MOST_KEPT, get_default, keep_latest, read_variables
 from palclient.client.lease import Lease
+from palclient.client.origin import get_origin
 from palclient.client.settings import make_absolute
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
@@ -258,7 +259,7 @@ class SharedSeat:
             if (lost := self._find_redirected(call)) is not None:
                 # Beside a new lease, the lost one would later take a second seat of the same pool.
                 # Its first user may have named another INI file, which was not redirected.
-                lost._record.origin.settings = client._shared.settings  # noqa: SLF001
+                get_origin(lost._record).settings = client._shared.settings  # noqa: SLF001
                 with suppress(LeaseLost):  # its last user has returned it meanwhile
                     lost.refresh(**self._reduce(limits, monotonic() - began))
             waited_s = monotonic() - began

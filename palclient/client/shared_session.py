@@ -25,10 +25,10 @@ class FamilySlot:
     A forked child cannot use its parent's sessions, so it stores a new family here.
     """
 
-    def __init__(self, new_family: Callable[[], Family]) -> None:
+    def __init__(self, new_family: Callable[[], Family[Session]]) -> None:
         self.new_family = new_family
         self.mutex = process_exit.Mutex()
-        self.family: Family | None = None
+        self.family: Family[Session] | None = None
         self.is_closed = False
 
 
@@ -45,6 +45,7 @@ class SharedSession:
 
     settings: Settings
     holder: Holder
+    _family: Family[Session]
 
     def __init__(self, search: Mapping[str, Any], connector: Connector, slot: FamilySlot) -> None:
         self.slot = slot
@@ -83,6 +84,7 @@ class SharedSession:
         family = self.slot.family
         if family is None or family.pid != os.getpid():
             family = self.slot.family = self.slot.new_family()
+        self._family = family
         logs.show_if_asked()
         self.settings = Settings(self._search, self._connector, family)
         self.settings.is_default = self.found is not None
@@ -96,9 +98,9 @@ class SharedSession:
             except ConfigError:
                 if needs_servers:
                     raise
-                return open_session(settings.family, settings.family.unset_route)
+                return open_session(self._family, self._family.unset_route)
             self._applied = found
-        return open_session(settings.family, settings.current)
+        return open_session(self._family, settings.current)
 
     def list_sessions(self) -> list[Session]:
         """Return the client's sessions that are open in this process, without opening a new one."""

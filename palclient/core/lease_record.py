@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import inf
-from typing import Any, Protocol
+from typing import Protocol
 
 from palclient.core.flow import Flow
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
@@ -131,7 +131,7 @@ class LeaseRecord:
         self.busy = 0
         self.is_asked = self.queues = False
         self.error = error
-        self.origin: Any = origin
+        self.origin = origin
         self.phase = Phase.HELD
         self.lost_reason = self.denial = ""
         self.claim_at = 0.0

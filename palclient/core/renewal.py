@@ -135,6 +135,7 @@ def keep_claiming(leases: LeaseTable, context: RequestContext, *, now: float) ->
             event = yield Step(wake_at=_as_wake_time(claim_at))
             now = event.now
         elif record.phase in RENEWABLE and not record.grant.is_local:
+            assert record.origin is not None  # only its origin gives a lease a loan
             record.origin.end_loan(record)
         else:
             if record.origin is not None:

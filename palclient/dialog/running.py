@@ -8,7 +8,7 @@ from math import inf
 from typing import Any
 
 from palclient.client.lease import Lease
-from palclient.client.origin import Origin
+from palclient.client.origin import get_origin
 from palclient.config import TypedServers
 from palclient.errors import PalError
 from palclient.events import Event, Waiting
@@ -17,7 +17,7 @@ from palclient.runtime.threads import run
 
 def recall_arguments(lease: Lease) -> dict[str, Any]:
     """Return the arguments with which a lease was checked out, such as its servers and files."""
-    origin: Origin = lease._record.origin
+    origin = get_origin(lease._record)
     sources = origin.sources
     arguments = {key: origin.settings.search[key] for key in ("servers", "ini", "app", "ini_names")}
     if isinstance(typed := arguments["servers"], TypedServers):

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from palclient.client import wall_clock
 from palclient.client.loans.files import StoredSeat, get_owner, read_seats, remove_leftovers
+from palclient.client.origin import get_origin
 from palclient.client.session import Session
 from palclient.core.borrowing import SeatFile
 from palclient.core.lease_states import Phase
@@ -106,7 +107,7 @@ class BorrowedUse:
             self.stored.update(note_use)
         if has_run_out and self._is_shared and self.stored.take():
             # Servers keep an ended loan for another ttl, unless it is returned.
-            self.record.origin.session.leases.give_up(self.seat.id, now=monotonic())
+            get_origin(self.record).session.leases.give_up(self.seat.id, now=monotonic())
         self.stored.release()
 
     def forget(self) -> None:
