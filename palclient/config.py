@@ -21,6 +21,9 @@ from palclient.formats.access_key import (
     read_access_key,
     refuse_appended,
 )
+from palclient.formats.ini import INI_NAMES as INI_NAMES
+from palclient.formats.ini import OWN_SETTINGS_KEY as OWN_SETTINGS_KEY
+from palclient.formats.ini import SITE_SETTINGS_KEY as SITE_SETTINGS_KEY
 from palclient.formats.ini import IniDocument, IniWarning, explain_missing, read_ini
 from palclient.formats.ini_settings import find_ignored, list_unused
 from palclient.formats.proxy import Proxy
@@ -32,11 +35,6 @@ from palclient.text.excerpt import clip, printable
 from palclient.values import Value, field, quoted, replace
 
 APP = "palclient"
-INI_NAMES = ("Palisade_NetworkClient.ini", "palclient.ini")
-# Beside SERVERNAME: the other settings of the site's file count, although this file hides it.
-SITE_SETTINGS_KEY = "LICENSE_SITE_SETTINGS"
-# Beside that: the names of the settings for which this file counts all the same.
-OWN_SETTINGS_KEY = "LICENSE_OWN_SETTINGS"
 
 SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 INI_VARIABLE = "PALCLIENT_INI"

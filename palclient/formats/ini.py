@@ -20,6 +20,11 @@ from palclient.text.source import FileKind, Source, read_source, refuse_nul
 from palclient.values import Value, field, replace
 
 KEY = "SERVERNAME"
+INI_NAMES = ("Palisade_NetworkClient.ini", "palclient.ini")
+# Beside SERVERNAME: the other settings of the site's file count, although this file hides it.
+SITE_SETTINGS_KEY = "LICENSE_SITE_SETTINGS"
+# Beside that: the names of the settings for which this file counts all the same.
+OWN_SETTINGS_KEY = "LICENSE_OWN_SETTINGS"
 SIZE_LIMIT_BYTES = 1 << 20  # I3
 
 _INI = FileKind(
