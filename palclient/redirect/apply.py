@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from palclient.atomic_write import (
@@ -21,6 +23,7 @@ from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.redirect.diff import format_diff
 from palclient.redirect.registry_values import plan_value_restore, read_digest, write_value
 from palclient.redirect.results import (
+    Advisory,
     FileChange,
     FileOutcome,
     Splice,
@@ -51,6 +54,7 @@ def apply_change(
     try:
         if change.old_sha256 is None:
             _create(change, run)
+            change = replace(change, warnings=change.warnings + check_readable(change.target))
         else:
             lost = _replace(change, run, is_wanted, options)
     except _ChangedError:
@@ -63,6 +67,20 @@ def apply_change(
         failed = report_failure(change.path, error)
         return replace(failed, line=change.line, old=change.old, new=change.new)
     return with_remarks(make_outcome(change, Status.CHANGED), (*_note_links(change), *lost))
+
+
+def check_readable(path: str) -> tuple[Advisory, ...]:
+    """Return a warning if other users cannot read the file that was just created."""
+    with suppress(OSError):
+        mode = stat.S_IMODE(os.stat(path).st_mode)
+        if not mode & stat.S_IROTH:
+            readers = "owner and group" if mode & stat.S_IRGRP else "owner"
+            message = (
+                f"Only its {readers} can read the new file (mode {mode:04o}; check the umask)."
+                " If other users run the application, use chmod a+r on it."
+            )
+            return (Advisory(line=1, column=1, message=message),)
+    return ()
 
 
 def plan_restore(

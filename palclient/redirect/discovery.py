@@ -18,9 +18,16 @@ from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file, skip_
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, report_failure
 
 _WILDCARD = re.compile(r"[*?\[]")
-_INI_FILES = ("**", "*.[iI][nN][iI]")  # the pattern that a folder stands for
+INI_PATTERN = "*.[iI][nN][iI]"
+_INI_FILES = ("**", INI_PATTERN)  # the pattern that a folder stands for
 _LONG_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
 _JUNCTION = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
+
+
+class SearchedPath(str):
+    """A path to retry that an earlier run found by a folder search; the user did not name it."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +40,7 @@ class Candidate:
         parts: patterns for the names in the folder and in those below it, one for each level.
         is_named: the user wrote ``path``, so it may also be a folder or a pattern.
         is_recursive: folders below are visited anyway, so one whose name fits is no file.
+        is_searched: a folder search led here, so the files may belong to other programs.
     """
 
     order: int
@@ -40,6 +48,7 @@ class Candidate:
     parts: tuple[str, ...] = ()
     is_named: bool = False
     is_recursive: bool = False
+    is_searched: bool = False
 
     @property
     def argument(self) -> str:
@@ -64,7 +73,7 @@ def visit(candidate: Candidate, request: EditRequest) -> VisitResult:
             return _match_folder(candidate)
         if candidate.is_named:
             return _visit_named(candidate, request)
-        return VisitResult(results=(plan_edit(candidate.path, request),))
+        return _visit_file(candidate, request)
     except NotADirectoryError:
         return VisitResult()
     # ValueError: a NUL character in the path.
@@ -108,14 +117,23 @@ def _visit_named(candidate: Candidate, request: EditRequest) -> VisitResult:
     if not path:
         return VisitResult(results=(report_failure(path, ValueError("the name is empty")),))
     if os.path.isdir(path):
-        folder = Candidate(order=candidate.order, path=path, parts=_INI_FILES, is_recursive=True)
+        folder = Candidate(
+            order=candidate.order, path=path, parts=_INI_FILES, is_recursive=True, is_searched=True
+        )
         return VisitResult(candidates=(folder,))
     if not os.path.lexists(path):
         if _is_pattern(path):
             return VisitResult(candidates=(_split_pattern(candidate),))
         if request.add is not None:
-            return VisitResult(results=(plan_new_file(path, request),))
-    return VisitResult(results=(plan_edit(path, request),))
+            return VisitResult(
+                results=(plan_new_file(path, request, is_searched=candidate.is_searched),)
+            )
+    return _visit_file(candidate, request)
+
+
+def _visit_file(candidate: Candidate, request: EditRequest) -> VisitResult:
+    result = plan_edit(candidate.path, request, is_searched=candidate.is_searched)
+    return VisitResult(results=(result,))
 
 
 def _split_pattern(candidate: Candidate) -> Candidate:
@@ -174,4 +192,5 @@ def _descend(candidate: Candidate, path: str, tail: list[str]) -> Candidate:
         parts=tuple(tail),
         is_named=is_named,
         is_recursive=candidate.is_recursive,
+        is_searched=candidate.is_searched,
     )

@@ -15,9 +15,11 @@ from palclient.errors import ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning, explain_missing, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
+from palclient.redirect.classify import explain_unrelated, is_license_file
 from palclient.redirect.diff import format_diff
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import (
+    Advisory,
     FileChange,
     FileOutcome,
     Splice,
@@ -30,6 +32,7 @@ from palclient.redirect.results import (
     spliced,
 )
 from palclient.secrecy import hide_secrets
+from palclient.text.excerpt import clip
 from palclient.text.lexical import BLANKS, QUOTES
 
 _HEADER = re.compile(
@@ -58,8 +61,10 @@ class EditRequest:
 
     def matches(self, value: str) -> bool:
         """Whether a file with this SERVERNAME is to be changed, or is right already."""
-        if not self.sources and not self.from_hosts:
-            return True
+        return not (self.sources or self.from_hosts) or self.selects(value)
+
+    def selects(self, value: str) -> bool:
+        """Whether ``--from`` or ``--from-host`` is given and selects this SERVERNAME."""
         return simplify(value) in self.sources or any(
             names_host(value, pattern) for pattern in self.from_hosts
         )
@@ -73,12 +78,19 @@ def expand_sources(texts: Iterable[str], to: ServerName | None, port: int | None
     return frozenset(map(simplify, values))
 
 
-def plan_edit(path: str, request: EditRequest) -> FileChange | FileOutcome:
-    """Return the change of the file ``path``, or its outcome if nothing is to change."""
+def plan_edit(
+    path: str, request: EditRequest, *, is_searched: bool = False
+) -> FileChange | FileOutcome:
+    """Return the change of the file ``path``, or its outcome if nothing is to change.
+
+    ``is_searched`` says that only a folder search found the file, so it may be unrelated.
+    """
     try:
         real = _resolve(path, request)
         target = path if real == path else real
-        found = _plan(path, target, read_ini(target), request)
+        document = read_ini(target)
+        plan = _plan_searched if is_searched else _plan
+        found = plan(path, target, document, document.entries(), request)
         if isinstance(found, FileChange):
             links = refuse_unwritable(target).st_nlink
             doubt = check_owner(target, request.options)
@@ -98,14 +110,18 @@ def _resolve(path: str, request: EditRequest) -> str:
     return os.path.realpath(path, strict=True)
 
 
-def plan_new_file(path: str, request: EditRequest) -> FileChange | FileOutcome:
+def plan_new_file(
+    path: str, request: EditRequest, *, is_searched: bool
+) -> FileChange | FileOutcome:
     """Return the change that creates the missing file ``path`` (R7, ``--add``)."""
     folder = os.path.realpath(os.path.dirname(path) or ".")
     target = os.path.join(folder, os.path.basename(path))
     # The name was missing, but its folder is a link and has such a file.
     if os.path.lexists(target):
         return report_failure(path, FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT)))
-    return replace(_add_servername(path, target, read_ini(b""), request), old_sha256=None)
+    plan = _plan_searched if is_searched else _plan
+    found = plan(path, target, read_ini(b""), (), request)
+    return replace(found, old_sha256=None) if isinstance(found, FileChange) else found
 
 
 def skip_folder(path: str) -> FileOutcome:
@@ -118,12 +134,58 @@ def skip_folder(path: str) -> FileOutcome:
     return FileOutcome(path=path, status=Status.SKIPPED, why=Why.FOLDER, reason=reason)
 
 
-def _plan(
-    path: str, target: str, document: IniDocument, request: EditRequest
+def _plan_searched(
+    path: str,
+    target: str,
+    document: IniDocument,
+    everywhere: tuple[IniEntry, ...],
+    request: EditRequest,
 ) -> FileChange | FileOutcome:
-    everywhere = document.entries()
+    """Plan as `_plan` does, but skip another program's file, and warn if the owner is unknown."""
+    name = os.path.basename(path)
+    entries = _list_editable(everywhere)
+    if (
+        (not entries and request.add is None)
+        or is_license_file(name, document, entries)
+        or any(request.selects(entry.value) for entry in entries)
+    ):
+        return _plan(path, target, document, everywhere, request)
+    if evidence := explain_unrelated(name, document, entries):
+        return _skip_unrelated(path, entries, evidence)
+    found = _plan(path, target, document, everywhere, request)
+    if not entries or isinstance(found, FileOutcome):
+        return found
+    message = (
+        f"The old value '{clip(found.old)}' may not be a license server. If this file belongs to"
+        " another program, select the clients with --from or --from-host."
+    )
+    advisory = Advisory(line=found.line, column=entries[0].column, message=message)
+    return replace(found, warnings=intern((*found.warnings, advisory)))
+
+
+def _skip_unrelated(path: str, entries: list[IniEntry], evidence: str) -> FileOutcome:
+    reason = f"{evidence}. To include the file, name it as an argument"
+    outcome = FileOutcome(path=path, status=Status.SKIPPED, why=Why.UNRELATED, reason=reason)
+    if not entries:
+        return outcome
+    first = entries[0]
+    reason = f"'{clip(first.value)}' is kept: {reason} or select it with --from"
+    return replace(outcome, reason=reason, line=first.line, old=first.value)
+
+
+def _list_editable(entries: Iterable[IniEntry]) -> list[IniEntry]:
     # Behind a BOM, the value that palclient reads may not be that of Windows: both are changed.
-    entries = [entry for entry in everywhere if not entry.shadowed_by or entry.after_bom]
+    return [entry for entry in entries if not entry.shadowed_by or entry.after_bom]
+
+
+def _plan(
+    path: str,
+    target: str,
+    document: IniDocument,
+    everywhere: tuple[IniEntry, ...],
+    request: EditRequest,
+) -> FileChange | FileOutcome:
+    entries = _list_editable(everywhere)
     if not entries:
         if request.add is not None:
             return _add_servername(path, target, document, request)

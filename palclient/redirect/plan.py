@@ -56,7 +56,8 @@ def plan_redirect(
 
     Args:
         paths: files, folders (all ``*.ini`` below them) and patterns (``*``, ``?``, ``[...]``, and
-            ``**`` for folders at any depth).
+            ``**`` for folders at any depth). A folder search skips the files of other programs,
+            such as ``odbc.ini``, unless ``only_from`` or ``from_host`` selects them.
         to: the SERVERNAME to write, ``27000@lic1,27000@lic2,27000@lic3`` or one server.
         port: instead of ``to``: the new port (1 to 65535) for the hosts that each file names.
         only_from: skip files whose SERVERNAME is none of these texts; it need not be valid.
@@ -79,7 +80,8 @@ def plan_redirect(
         to, port, only_from, from_host, add=add, with_diff=with_diff, options=options
     )
     names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
-    results = plan_files(names, request, Limits(jobs=jobs, path_timeout=path_timeout), on_progress)
+    limits = Limits(jobs=jobs, path_timeout=path_timeout)
+    results, _ = plan_files(names, request, limits, on_progress)
     return RedirectPlan(results=results, run=name_run(), options=options)
 
 

@@ -11,7 +11,13 @@ from palclient.atomic_write import WriteOptions
 from palclient.redirect.apply import (
     plan_restore,
 )
-from palclient.redirect.discovery import Candidate, VisitResult, report_nothing_found, visit
+from palclient.redirect.discovery import (
+    Candidate,
+    SearchedPath,
+    VisitResult,
+    report_nothing_found,
+    visit,
+)
 from palclient.redirect.edit import EditRequest
 from palclient.redirect.file_batches import Limits, Progress, run_changes
 from palclient.redirect.results import FileChange, FileOutcome
@@ -22,15 +28,24 @@ Result = FileChange | FileOutcome
 
 def plan_files(
     paths: Iterable[str], request: EditRequest, limits: Limits, on_progress: Progress | None
-) -> tuple[Result, ...]:
-    """Return what is to happen to each file, in the order in which the user named them."""
+) -> tuple[tuple[Result, ...], frozenset[str]]:
+    """Return what is to happen to each file, in the order in which the user named them.
+
+    The second value has the paths that the user named, listed or matched with a pattern.
+    """
     with closing(_search(paths, request, limits, on_progress)) as search:
         found = sorted(search, key=lambda each: (each[0], each[1].path))
+    named = frozenset(result.path for _, result, is_searched in found if not is_searched)
+    explicit = {
+        name for _, result, is_searched in found if not is_searched for name in _list_names(result)
+    }
     # A file with several names can be changed only once: the first name counts.
     by_name: dict[str, Result] = {}
-    for _, result in found:
-        by_name.setdefault(_get_real_name(result), result)
-    return tuple(by_name.values())
+    for _, result, is_searched in found:
+        # Naming a file includes it, even if the search of its folder would skip it.
+        if not (is_searched and explicit) or explicit.isdisjoint(_list_names(result)):
+            by_name.setdefault(_get_real_name(result), result)
+    return tuple(by_name.values()), named
 
 
 def plan_restores(
@@ -57,14 +72,22 @@ def _get_real_name(result: Result) -> str:
     return os.path.normcase(path)
 
 
+def _list_names(result: Result) -> tuple[str, str]:
+    return _get_real_name(result), os.path.normcase(os.path.abspath(result.path))
+
+
 def _search(
     paths: Iterable[str], request: EditRequest, limits: Limits, on_progress: Progress | None
-) -> Generator[tuple[int, Result], None, None]:
-    """Yield what is to happen to each file, with the position of the argument that led to it."""
+) -> Generator[tuple[int, Result, bool], None, None]:
+    """Yield for each file its argument's position, its result, and whether a search found it."""
     pool: WorkerPool[Candidate, VisitResult] = limits.pool(
         lambda candidate, _: visit(candidate, request), lambda candidate: candidate.path
     )
-    named = [Candidate(order=at, path=path, is_named=True) for at, path in enumerate(paths)]
+    # Slicing turns a SearchedPath into a plain string.
+    named = [
+        Candidate(order=at, path=path[:], is_named=True, is_searched=isinstance(path, SearchedPath))
+        for at, path in enumerate(paths)
+    ]
     pool.add_all(named)
     known, has_result = len(named), set[int]()
     for done, (candidate, found) in enumerate(pool.results(), start=1):
@@ -76,9 +99,9 @@ def _search(
             known += len(found.candidates)
         for result in results:
             has_result.add(candidate.order)
-            yield candidate.order, result
+            yield candidate.order, result, candidate.is_searched
         if on_progress is not None:
             on_progress(done, known)
     for candidate in named:
         if candidate.order not in has_result:
-            yield candidate.order, report_nothing_found(candidate)
+            yield candidate.order, report_nothing_found(candidate), candidate.is_searched

@@ -33,6 +33,7 @@ class Why(Enum):
 
     NO_SERVERNAME = "no-servername"  #: nothing to replace
     OTHER_SERVERNAME = "other-servername"  #: not the SERVERNAME of ``--from``
+    UNRELATED = "unrelated"  #: found by a folder search, but belongs to another program
     NOTHING_FOUND = "nothing-found"  #: a folder or pattern without files
     FOLDER = "folder"  #: a folder whose name ends in .ini
     CHANGED_SINCE = "changed-since"  #: somebody else has changed the file
@@ -42,6 +43,10 @@ class Why(Enum):
     SILENT = "silent"
     UNTRIED = "untried"  #: not tried, since its machine or folder does not answer
     INTERRUPTED = "interrupted"  #: not written, since the run was interrupted
+
+
+class Advisory(IniWarning):
+    """A warning that goes to standard output: Intune treats standard error as a failure."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

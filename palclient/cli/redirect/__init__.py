@@ -38,11 +38,13 @@ from palclient.cli.redirect.output import (
     print_summary,
     write_table,
 )
+from palclient.cli.redirect.overview import list_changes, list_check_findings, list_doubts
 from palclient.cli.redirect.settings import announce_environment, find_remaining, warn_of
 from palclient.errors import ConfigError, TriadUnavailable, explain
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_servers
 from palclient.formats.servername import parse_servername
+from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import Limits
 from palclient.redirect.plan import RedirectPlan, make_ini, make_request, name_run, read_undo_plan
 from palclient.redirect.planning import plan_files
@@ -139,7 +141,7 @@ def _run(options: argparse.Namespace) -> int:
     if options.make_reg is not None:
         return _make_reg(options)
     with open_table(options.report) if options.report else nullcontext() as table:
-        plan = _plan(paths, options)
+        plan, named = _plan(paths, options)
         notes: list[str] = []
         if options.verify:
             clusters = _verify(_list_new_servers(plan), options)
@@ -150,12 +152,12 @@ def _run(options: argparse.Namespace) -> int:
         report, is_interrupted = _apply(plan, options)
         outcomes = tuple(map(_hide_key_in_path, report.outcomes))
         report = replace(report, outcomes=outcomes, notes=(*report.notes, *notes))
-        failure = write_table(table, report, words) if table is not None else ""
+        failure = write_table(table, report, words, named) if table is not None else ""
         if failure:
             note = f"{options.report}: the table is incomplete: {failure}."
             report = replace(report, notes=(*report.notes, note))
         # Even if the table is incomplete: the INI files have been changed.
-        _print_report(report, plan, words, options)
+        _print_report(report, plan, words, named, options)
     if is_interrupted:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
@@ -200,8 +202,8 @@ def _leave_out_values(paths: Iterable[str], options: argparse.Namespace) -> Iter
             )
 
 
-def _plan(paths: Iterable[str], options: argparse.Namespace) -> RedirectPlan:
-
+def _plan(paths: Iterable[str], options: argparse.Namespace) -> tuple[RedirectPlan, frozenset[str]]:
+    """Return the plan, and those of its paths that did not come from a folder search."""
     with progress_bar("reading") as on_progress, _unchanged_if_interrupted():
         limits = Limits(jobs=options.jobs, path_timeout=options.path_timeout)
         write_options = WriteOptions(
@@ -209,15 +211,17 @@ def _plan(paths: Iterable[str], options: argparse.Namespace) -> RedirectPlan:
         )
         with_diff = options.dry_run
         if options.undo is not None:
-            return read_undo_plan(
+            plan = read_undo_plan(
                 options.undo, write_options, limits, on_progress, with_diff=with_diff
             )
+            return plan, frozenset(each.path for each in plan.results)
         edit = options.to, options.port, options.only_from, options.from_host
         request = make_request(*edit, add=options.add, with_diff=with_diff, options=write_options)
         planned = plan_values(options.registry, request, every_user=options.every_user)
         values = tuple(sorted(planned, key=attrgetter("path"))) if options.registry else ()
-        results = (*values, *plan_files(paths, request, limits, on_progress))
-        return RedirectPlan(results=results, run=name_run(), options=write_options)
+        files, named = plan_files(paths, request, limits, on_progress)
+        plan = RedirectPlan(results=(*values, *files), run=name_run(), options=write_options)
+        return plan, named.union(each.path for each in values)
 
 
 @contextmanager
@@ -290,9 +294,13 @@ def _make_ini(options: argparse.Namespace) -> int:
     if options.verify:
         _verify((), options)
     make_ini(options.make_ini, options.to, section=options.add or "License")
+    warnings = [each.message for each in check_readable(options.make_ini)]
     if options.json:
-        print_json({"created": options.make_ini, "servername": options.to})
+        created = {"created": options.make_ini, "servername": options.to}
+        print_json({**created, "warnings": warnings} if warnings else created)
     else:
+        for warning in warnings:
+            print_result(f"warning: {options.make_ini}: {warning}")
         print_result(f"Created {options.make_ini} with SERVERNAME={options.to}")
     return ExitCode.OK
 
@@ -352,6 +360,7 @@ def _print_report(
     report: RedirectReport,
     plan: RedirectPlan,
     words: Mapping[Status, str],
+    named: frozenset[str],
     options: argparse.Namespace,
 ) -> None:
 
@@ -366,13 +375,28 @@ def _print_report(
         report = replace(report, notes=(*report.notes, note))
     if options.json:
         diff = plan.diff() if options.dry_run else None
-        print_report_json(report, words, diff=diff, outranking=remaining)
+        print_report_json(report, words, named, diff=diff, outranking=remaining)
         return
     if options.dry_run and plan.changes:
         print_result(plan.diff().removesuffix("\n"))
     if options.by_machine:
         print_machines(report, words)
-    print_summary(report, words, command=options.parser.prog, to_stderr=options.dry_run)
+    overview = _list_overview(report, plan, options)
+    print_summary(report, words, overview, command=options.parser.prog, to_stderr=options.dry_run)
+
+
+def _list_overview(
+    report: RedirectReport, plan: RedirectPlan, options: argparse.Namespace
+) -> Iterator[str]:
+    if options.check:
+        yield from list_check_findings(report)
+    if options.undo is None:
+        yield from list_doubts(report)
+        # An empty old value alone does not identify --add: the line may have been "SERVERNAME=".
+        extended = frozenset(
+            each.path for each in plan.changes if not each.old and b"=" in each.splices[0].new
+        )
+        yield from list_changes(report, extended, is_trial=options.dry_run or options.check)
 
 
 def _choose_exit_code(

@@ -6,7 +6,7 @@ import csv
 import os
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict
 from functools import lru_cache
 from itertools import islice
@@ -22,20 +22,31 @@ from palclient.cli.output import (
     print_result,
     print_table,
 )
+from palclient.cli.redirect.overview import SEE_REPORT, SHOWN
 from palclient.errors import ConfigError, explain
 from palclient.flexnet_settings import Outranking
 from palclient.formats.registry_names import is_value_path
 from palclient.redirect.discovery import host_or_folder, is_unc
-from palclient.redirect.results import FileOutcome, RedirectReport, Status, Why
+from palclient.redirect.results import Advisory, FileOutcome, RedirectReport, Status, Why
 from palclient.redirect.run_history import PastRun
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
 
 _THIS_MACHINE = "registry"  # in place of a machine's name
-_SHOWN = 20  # files of each kind in the summary; the CSV table and the JSON have all
-_COLUMNS = ("path", "status", "why", "reason", "line", "old", "new", "warnings", "machine")
-# The start of every report, with or without the last column.
-_HEAD = ",".join(_COLUMNS[:-1]).encode("utf-8-sig")
+_COLUMNS = (
+    "path",
+    "status",
+    "why",
+    "reason",
+    "line",
+    "old",
+    "new",
+    "warnings",
+    "machine",
+    "found_by",
+)
+# The start of every report, including older ones without the last two columns.
+_HEAD = ",".join(_COLUMNS[:-2]).encode("utf-8-sig")
 # A spreadsheet takes such a cell for a formula and runs it. A quote before it makes it text. In
 # many languages a semicolon begins a new cell. The last four characters are the wide forms.
 _FORMULA = re.compile(r"(^|;)(?=[ ']*[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20])")
@@ -45,6 +56,7 @@ _COMMON = {
     Why.NO_SERVERNAME: "no SERVERNAME",
     Why.OTHER_SERVERNAME: "another SERVERNAME",
 }
+_COUNTED_AS = {**_COMMON, Why.UNRELATED: "unrelated to licensing"}
 
 
 def name_statuses(*, is_undo: bool, is_trial: bool) -> dict[Status, str]:
@@ -64,15 +76,21 @@ def format_undo(command: str, journal: str) -> str:
 
 
 def print_summary(
-    report: RedirectReport, words: Mapping[Status, str], *, command: str, to_stderr: bool
+    report: RedirectReport,
+    words: Mapping[Status, str],
+    overview: Iterable[str],
+    *,
+    command: str,
+    to_stderr: bool,
 ) -> None:
-    """Print warnings, skipped and failed files to stderr, and then the counts.
+    """Print warnings, skipped and failed files to stderr, and then the overview and the counts.
 
     Args:
         report: the outcomes of the run.
         words: what to call each status.
+        overview: the lines that precede the counts.
         command: how the user calls the tool, for the line that explains how to undo the run.
-        to_stderr: print the counts to stderr, too.
+        to_stderr: print the overview and the counts to stderr, too.
     """
     rows = [
         *_list_warnings(report),
@@ -83,6 +101,8 @@ def print_summary(
     for note in report.notes:
         print_message(f"note: {note}")
     print_line = print_message if to_stderr else print_result
+    for line in overview:
+        print_line(printable(hide_secrets(line, guesses=False)))
     print_line(_format_counts(report, words))
     if report.journal is not None and any(
         outcome.status is Status.CHANGED or outcome.why is Why.SILENT for outcome in report.outcomes
@@ -118,6 +138,7 @@ def _list_warnings(report: RedirectReport) -> Iterator[tuple[str, str, str]]:
         (f"{outcome.path}, line {warning.line}", warning.message)
         for outcome in report.outcomes
         for warning in outcome.warnings
+        if not isinstance(warning, Advisory)
     )
     return _list_first("warning", warnings)
 
@@ -132,22 +153,23 @@ def _list_files(report: RedirectReport, status: Status) -> Iterator[tuple[str, s
             outcome.reason,
         )
         for outcome in report.of(status)
+        if outcome.why is not Why.UNRELATED  # the overview lists these
         if outcome.why not in _COMMON or len(report.outcomes) == 1 or is_value_path(outcome.path)
     )
     return _list_first(status.value, files)
 
 
 def _list_first(kind: str, found: Iterator[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
-    for place, reason in islice(found, _SHOWN):
+    for place, reason in islice(found, SHOWN):
         yield kind, place, reason
     if more := sum(1 for _ in found):
-        yield kind, f"{more} more", "--report FILE.csv or --json lists all"
+        yield kind, f"{more} more", SEE_REPORT
 
 
 def _format_counts(report: RedirectReport, words: Mapping[Status, str]) -> str:
     skipped = len(report.of(Status.SKIPPED))
     reasons = Counter(
-        _COMMON.get(outcome.why, outcome.reason) if outcome.why else outcome.reason
+        _COUNTED_AS.get(outcome.why, outcome.reason) if outcome.why else outcome.reason
         for outcome in report.of(Status.SKIPPED)
     )
     why = "; ".join(f"{count} {reason}" for reason, count in reasons.most_common(3))
@@ -190,8 +212,12 @@ def open_table(path: str) -> TextIO:
         ) from error
 
 
-def write_table(file: TextIO, report: RedirectReport, words: Mapping[Status, str]) -> str:
+def write_table(
+    file: TextIO, report: RedirectReport, words: Mapping[Status, str], named: Container[str]
+) -> str:
     """Write a line for each file and close the table.
+
+    ``named`` has the paths that did not come from a folder search.
 
     Returns:
         The system's error if the table is incomplete, else an empty string.
@@ -203,7 +229,7 @@ def write_table(file: TextIO, report: RedirectReport, words: Mapping[Status, str
             table = csv.writer(file)
             table.writerow(_COLUMNS)
             machine_of = _map_machines(report)
-            rows = (_make_row(outcome, words, machine_of) for outcome in report.outcomes)
+            rows = (_make_row(outcome, words, machine_of, named) for outcome in report.outcomes)
             table.writerows(
                 [_escape_cell(str(cell or "")) for cell in row.values()] for row in rows
             )
@@ -224,6 +250,7 @@ def unescape_cell(text: str) -> str:
 def print_report_json(
     report: RedirectReport,
     words: Mapping[Status, str],
+    named: Container[str],
     *,
     diff: str | None,
     outranking: Sequence[Outranking] = (),
@@ -239,7 +266,7 @@ def print_report_json(
         "outranking": encode_outranking(tuple(outranking)),
         "machines": {name: _as_members(each, words) for name, each in machines.items()},
         "files": [
-            _make_row(outcome, words, machine_of)
+            _make_row(outcome, words, machine_of, named)
             | {"warnings": [each.message for each in outcome.warnings]}
             for outcome in report.outcomes
         ],
@@ -254,7 +281,10 @@ def _as_members(counts: dict[str, int], words: Mapping[Status, str]) -> dict[str
 
 
 def _make_row(
-    outcome: FileOutcome, words: Mapping[Status, str], machine_of: Callable[[str], str]
+    outcome: FileOutcome,
+    words: Mapping[Status, str],
+    machine_of: Callable[[str], str],
+    named: Container[str],
 ) -> dict[str, object]:
     values = (
         outcome.path,
@@ -266,6 +296,7 @@ def _make_row(
         outcome.new,
         " ".join(f"line {warning.line}: {warning.message}" for warning in outcome.warnings),
         machine_of(outcome.path),
+        "name" if outcome.path in named else "search",
     )
     return dict(zip(_COLUMNS, values, strict=True))
 

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from palclient.cli.output import print_message
 from palclient.cli.redirect.output import name_statuses, unescape_cell
 from palclient.errors import ConfigError
+from palclient.redirect.discovery import INI_PATTERN, SearchedPath
 from palclient.redirect.results import Status, Why
 from palclient.text.decoding import SAVE_AS_UTF8, WIDE_OR_BINARY, error_at, split_lines
 from palclient.text.excerpt import clip
@@ -25,7 +26,7 @@ _STATUSES = dict.fromkeys(
     for is_undo, is_trial in product((False, True), repeat=2)
     for word in name_statuses(is_undo=is_undo, is_trial=is_trial).values()
 )
-_COLUMNS = ("path", "status", "why")
+_COLUMNS = ("path", "status", "why", "found_by")
 _JSON = re.compile(r'\s*(?:\{\s*(?:["}]|$)|\[\s*["{])')
 _FILES = re.compile(r'(?i)"files"\s*:\s*\[')
 _BETWEEN_FILES = re.compile(r"[\s,]*")
@@ -41,6 +42,7 @@ class _Row(NamedTuple):
     path: str
     status: str | None
     why: str
+    found_by: str
 
 
 def not_a_report(name: str, line: int, why: str) -> ConfigError:
@@ -77,7 +79,18 @@ def _select(rows: Iterable[_Row], name: str, *, only_failed: bool) -> Iterator[t
             raise error_at(name, row.line, f"unknown status '{clip(row.status or '')}'", advice)
         has_failed = status == Status.FAILED.value or _fold(row.why) == Why.CHANGED_SINCE.value
         if has_failed or not only_failed:
-            yield row.line, row.path
+            yield (
+                row.line,
+                SearchedPath(row.path) if only_failed and _was_searched(row) else row.path,
+            )
+
+
+def _was_searched(row: _Row) -> bool:
+    if row.found_by:
+        return _fold(row.found_by) != "name"
+    # Reports before 0.7.0 do not say. Assume a search, since a skipped file is listed and easy to
+    # include. Only a pattern must have come from the user.
+    return "*" not in row.path.removesuffix(INI_PATTERN)
 
 
 def _fold(text: str) -> str:
@@ -123,7 +136,9 @@ def _read_csv(text: Iterable[str], name: str, above: int, delimiter: str) -> Ite
         if places.get("status", -1) < places["path"] and any(cells[len(columns) :]):
             raise error_at(name, line, "more cells than the heading has", "Quote the path.")
         _check_path(path, name, line, is_exported=first.startswith('"'))
-        yield _Row(line, _unescape(path), row.get("status"), row.get("why", ""))
+        yield _Row(
+            line, _unescape(path), row.get("status"), row.get("why", ""), row.get("found_by", "")
+        )
 
 
 def _refuse_wide(lines: Iterable[str], name: str) -> Iterator[str]:
@@ -226,7 +241,7 @@ def _read_json(text: str, name: str) -> Iterator[_Row]:
 
 def _read_member(line: int, value: object) -> _Row:
     row = {key.lower(): each for key, each in value.items()} if isinstance(value, dict) else {}
-    path, status, why = map(row.get, _COLUMNS)
+    path, status, why, found_by = map(row.get, _COLUMNS)
     if not (isinstance(path, str) and isinstance(status, str)):
         raise TypeError("a file has no path or no status")
-    return _Row(line, path, status, str(why))
+    return _Row(line, path, status, str(why), str(found_by or ""))

@@ -85,6 +85,7 @@ def test_a_run_can_be_undone(tool: Tool) -> None:
     said = tool("--to", NEW, ".")
     assert (said.code, path.read_text()) == (0, TEXT.replace(OLD, NEW))
     assert said.out.startswith(
+        f"replaced: '{OLD}' (1 file, .{os.sep}x.ini)\n"
         "1 file: 1 changed, 0 already right, 0 skipped, 0 failed.\nTo undo: palclient redirect"
         " --undo "
     )
@@ -170,7 +171,10 @@ def test_check_exits_with_3_if_files_need_changing(tool: Tool) -> None:
     assert (said.code, path.read_text(), said.out) == (
         3,
         TEXT,
-        "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n",
+        (
+            f"needs a change: .{os.sep}x.ini\nwould replace: '{OLD}' (1 file, .{os.sep}x.ini)\n"
+            "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
+        ),
     )
     assert tool("--to", OLD, "--check", ".").code == 0
     assert tool("--to", OLD, "--check", ".", "missing.ini").code == 1
@@ -213,7 +217,10 @@ def test_a_dry_run_shows_a_diff_and_writes_nothing(tool: Tool) -> None:
         said.out == "--- x.ini\n+++ x.ini\n@@ -1,2 +1,2 @@\n"
         f" [License]\n-SERVERNAME={OLD}\n+SERVERNAME={NEW}\n"
     )
-    assert said.err == "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
+    assert said.err == (
+        f"would replace: '{OLD}' (1 file, x.ini)\n"
+        "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
+    )
 
 
 def test_json_has_every_file(tool: Tool) -> None:
@@ -460,7 +467,7 @@ def test_only_the_failed_files_of_a_report_are_tried_again(tool: Tool) -> None:
     assert tool("--to", NEW, "--report", "r.csv", "x.ini", "late.ini").code == 1
     late = tool.ini("late.ini")
     said = tool("--to", NEW, "--only-failed", "r.csv", "--report", "r.csv")
-    assert (said.code, said.out.partition(".")[0]) == (
+    assert (said.code, said.out.splitlines()[1].partition(".")[0]) == (
         0,
         "1 file: 1 changed, 0 already right, 0 skipped, 0 failed",
     )
