@@ -102,7 +102,9 @@ class EventFile:
 
     def _open(self) -> sqlite3.Connection:
         create_private_database(self.path)
-        self._db = sqlite3.connect(self.path, 1.0, isolation_level=None, check_same_thread=False)
+        self._db = sqlite3.connect(
+            self.path, timeout=1.0, isolation_level=None, check_same_thread=False
+        )
         _check_version(self._db)
         self._db.executescript(_SCHEMA)
         return self._db

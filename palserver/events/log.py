@@ -17,6 +17,7 @@ from palserver.events.event import Event, Query, event_of
 from palserver.events.file import EventFile, read_events
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.alerts import Alert
+from palserver.state.record_guard import RecordGuard
 
 WRITE_S = 0.25
 RETRY_S = 2.0
@@ -38,18 +39,20 @@ class EventLog:
         self._writing = threading.Lock()
         self._last_us = self._lost = 0
         self.is_failing = False
+        self.guard = RecordGuard("the events")
 
     def note(self, events: Iterable[UsageEvent | Event]) -> None:
         """Note what has just happened. An `Event` gets its time here."""
         now_us = round(clock.wall_s() * 1e6)
         # The clock of Windows ticks only 64 times a second; more than a second is a jump.
         at_us = self._last_us if 0 <= self._last_us - now_us < 1_000_000 else now_us
-        for event in events:
-            if len(self._unwritten) < UNWRITTEN_LIMIT:
-                at_us += 1
-                self._unwritten.append((_time_of(event, at_us), event))
-            else:
-                self._lost += 1
+        with self.guard:
+            for event in events:
+                if len(self._unwritten) < UNWRITTEN_LIMIT:
+                    at_us += 1
+                    self._unwritten.append((_time_of(event, at_us), event))
+                else:
+                    self._lost += 1
         self._last_us = at_us
 
     async def keep(self) -> None:
@@ -71,7 +74,7 @@ class EventLog:
         """Return the ``events`` that match, and what is ``missing`` from them, in sentences."""
         await self.flush()
         missing = [f"The latest events of {server} are missing: they cannot be written."]
-        missing *= self.is_failing
+        missing *= self.is_failing or self.guard.has_failed
         try:
             found = await asyncio.to_thread(read_events, self._folder, query)
         except PalError as error:
@@ -81,7 +84,7 @@ class EventLog:
     def close(self) -> None:
         """Write the rest, and close the file. Blocks."""
         self._write()
-        with self._writing:
+        with self._writing, self.guard:
             self._file.close()
 
     def _write(self) -> None:
@@ -89,24 +92,29 @@ class EventLog:
             noted = self._unwritten.copy()
             if not noted:
                 return
-            events = [
-                each._replace(at_us=at_us) if isinstance(each, Event) else event_of(each, at_us)
-                for at_us, each in noted
-            ]
-            try:
-                self._file.add(events)
-            except (OSError, sqlite3.Error) as error:
-                was_failing, self.is_failing = self.is_failing, True
-                if not was_failing:
-                    advice = "Free space on this disk. If the file is damaged, move it away."
-                    if isinstance(error, sqlite3.NotSupportedError):
-                        advice = "Install that version again, or move the file away."
-                    reason = getattr(error, "strerror", error)
-                    log.warning("Cannot write %s: %s. %s", self._file.path, reason, advice)
-                return
+            # After an unexpected error the batch is dropped, or it would block all later events.
+            with self.guard:
+                events = [
+                    each._replace(at_us=at_us) if isinstance(each, Event) else event_of(each, at_us)
+                    for at_us, each in noted
+                ]
+                try:
+                    self._file.add(events)
+                except (OSError, sqlite3.Error) as error:
+                    self._note_failure(error)
+                    return
             self.is_failing = False
             for _ in noted:
                 self._unwritten.popleft()
+
+    def _note_failure(self, error: OSError | sqlite3.Error) -> None:
+        was_failing, self.is_failing = self.is_failing, True
+        if not was_failing:
+            advice = "Free space on this disk. If the file is damaged, move it away."
+            if isinstance(error, sqlite3.NotSupportedError):
+                advice = "Install that version again, or move the file away."
+            reason = getattr(error, "strerror", error)
+            log.warning("Cannot write %s: %s. %s", self._file.path, reason, advice)
 
 
 def _time_of(event: UsageEvent | Event, at_us: int) -> int:

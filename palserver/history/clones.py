@@ -42,7 +42,7 @@ def keep_single_past(folder: Path, name: str, cluster: str) -> None:
                 original.backup(copy)
                 copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + earlier_id])
         rename_when_free(os.replace, str(draft), str(past))
-    except (OSError, sqlite3.Error) as error:
+    except Exception as error:  # noqa: BLE001 - the history must not stop the server
         log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", past, error)
 
 

@@ -104,7 +104,7 @@ class HistoryFile:
 
     def create(self) -> None:
         """Make the file now, for a server that may never be master. `add` reports any failure."""
-        with suppress(OSError, sqlite3.Error), self._open() as db:
+        with suppress(Exception), self._open() as db:
             new = secrets.token_hex(8)
             db.execute(
                 "INSERT INTO identity SELECT ? WHERE NOT EXISTS (SELECT * FROM identity)", [new]

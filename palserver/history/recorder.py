@@ -17,6 +17,7 @@ from palserver.history.tally import ALL_USERS, Tally
 from palserver.model.clock_trust import ClockTrust
 from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.seats import Record, SeatRecord
+from palserver.state.record_guard import RecordGuard
 
 STEPS_AT_ONCE = 500
 """A few milliseconds of the event loop."""
@@ -41,21 +42,24 @@ class Recorder:
         self._limits: Mapping[str, int] = {}
         # Each job yields after each of its steps.
         self._jobs: deque[Iterator[None]] = deque()
+        self.guard = RecordGuard("the usage history")
 
     @property
     def is_failing(self) -> bool:
         """Whether the last rows could not be written."""
-        return self.file.is_failing or self.hosts.is_failing
+        return self.file.is_failing or self.hosts.is_failing or self.guard.has_failed
 
     def configure(self, options: OptionsFile | None) -> None:
         """Keep what a report by the groups of these options needs."""
         self._writes_hosts = has_host_groups(options)
-        remember_groups(self.file.path.parent, options)
+        with self.guard:
+            remember_groups(self.file.path.parent, options)
 
     def close(self) -> None:
         """Close the files."""
-        self.file.close()
-        self.hosts.close()
+        with self.guard:
+            self.file.close()
+            self.hosts.close()
 
     def begin_term(self, records: Sequence[Record]) -> None:
         """Count the seats of this table from now on."""
@@ -83,7 +87,8 @@ class Recorder:
         for _ in range(len(self._jobs)):
             # Another call may work on the same jobs while this one sleeps.
             while self._jobs:
-                steps += len(list(islice(self._jobs[0], STEPS_AT_ONCE - steps)))
+                with self.guard:
+                    steps += len(list(islice(self._jobs[0], STEPS_AT_ONCE - steps)))
                 if steps < STEPS_AT_ONCE:
                     self._jobs.popleft()
                     break
@@ -96,9 +101,11 @@ class Recorder:
         return self._epoch_s + clock.elapsed_s()
 
     def _write(self) -> None:
-        wall_s, host_rows = self._trust.safe_epoch_s + clock.elapsed_s(), self._by_host.take_rows()
-        self.file.add(self._tally.take_rows(), wall_s)
-        self.hosts.add(host_rows if self._writes_hosts else (), wall_s)
+        wall_s = self._trust.safe_epoch_s + clock.elapsed_s()
+        with self.guard:
+            host_rows = self._by_host.take_rows()
+            self.file.add(self._tally.take_rows(), wall_s)
+            self.hosts.add(host_rows if self._writes_hosts else (), wall_s)
 
     def _shift(self, seconds: float) -> Iterator[None]:
         self._tally.shift(seconds)

@@ -330,7 +330,7 @@ class Node:
             *self.store.view().alerts,
             *self.trust.alerts(),
             *([HISTORY_FAILS] if self.history.is_failing else []),
-            *([FAILS] if self.events.is_failing else []),
+            *([FAILS] if self.events.is_failing or self.events.guard.has_failed else []),
             *key_alerts(self.settings),
             *self.growing_ttl.alerts,
             *self.plain_clients.alerts(self.settings, is_master=bool(self.master)),
@@ -373,19 +373,21 @@ class Node:
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
         """Pass stored changes and events to the history, the list of events and the debug log."""
-        listed, counts = self._repeated_denials.fold(
-            events, self.config.features, clock.elapsed_s()
-        )
-        self.history.note(changes, counts)
-        self._list(listed)
-        for event in events:
-            if event.word == "DENIED":
-                feature = event.feature if event.feature in self.config.features else ""
-                self.denials[feature, problem_of(event)] += 1
+        with self.events.guard:
+            listed, counts = self._repeated_denials.fold(
+                events, self.config.features, clock.elapsed_s()
+            )
+            self.history.note(changes, counts)
+            self._list(listed)
+            for event in events:
+                if event.word == "DENIED":
+                    feature = event.feature if event.feature in self.config.features else ""
+                    self.denials[feature, problem_of(event)] += 1
 
     def list_repeats(self) -> None:
         """List the denials that are folded so far, without waiting for the end of their windows."""
-        self._list(self._repeated_denials.take_repeats(clock.elapsed_s(), is_last=True))
+        with self.events.guard:
+            self._list(self._repeated_denials.take_repeats(clock.elapsed_s(), is_last=True))
 
     def _list(self, events: Sequence[UsageEvent]) -> None:
         if events:
@@ -407,7 +409,8 @@ class Node:
         if master := self.master:
             master.tick(self.config, self.growing_ttl.grown_s)
         self._follow_store()
-        self._list(self._repeated_denials.take_repeats(clock.elapsed_s()))
+        with self.events.guard:
+            self._list(self._repeated_denials.take_repeats(clock.elapsed_s()))
         self._warn()
         if clock.elapsed_s() >= self._settled_at + SETTLE_S:
             self.settle_history()

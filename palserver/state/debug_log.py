@@ -16,6 +16,7 @@ from palclient.errors import PalError
 from palclient.platforms.files import open_private
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import printable
+from palserver.state.record_guard import RecordGuard
 from palserver.state.standard_error import StandardError
 
 LIMIT_BYTES = 10 * 1024 * 1024
@@ -31,6 +32,7 @@ class DebugLog(RotatingFileHandler):
         self._vendor = vendor
         self._stderr = StandardError(sys.stderr)
         self._hour: tuple[int, ...] = ()
+        self._guard = RecordGuard("the log")
 
     @contextmanager
     def installed(self) -> Iterator[DebugLog]:
@@ -54,14 +56,17 @@ class DebugLog(RotatingFileHandler):
     def emit(self, record: logging.LogRecord) -> None:
         """Write a message."""
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
-        lines = hide_secrets(self.format(record)).split("\n")
-        self.write([level + printable(line, limit=LINE_LIMIT) for line in lines])
+        with self._guard:
+            lines = hide_secrets(self.format(record)).split("\n")
+            self.write([level + printable(line, limit=LINE_LIMIT) for line in lines])
 
     def write(self, lines: Iterable[str]) -> None:
         """Write printable lines in one piece. The date is in a TIMESTAMP line of each hour."""
-        text = self._dated(lines)
-        self._append(text)
-        self._stderr.write(text)
+        with self._guard:
+            text = self._dated(lines)
+            with self._guard:  # standard error still gets the text if the file fails
+                self._append(text)
+            self._stderr.write(text)
 
     def reopen(self) -> None:
         """Begin a new file if the open one was moved or deleted, as by logrotate."""

@@ -20,12 +20,13 @@ import sqlite3
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from palserver.history.file import HOSTS, NAME, RETENTION, HistoryFile
 from palserver.history.tally import ALL_USERS, Row
 from palserver.model.timing import HOUR_S
+from palserver.state.record_guard import RecordGuard
 from palserver.triad.etcd import Etcd, EtcdError
 
 SERVER = "server"
@@ -63,6 +64,7 @@ class HistoryCopies:
         # The first day that may differ: "" for all of them, None for none.
         self._since: str | None = ""
         self._copying = asyncio.Lock()
+        self._guard = RecordGuard("the copy of the usage history in etcd")
         file.on_add = self.note
 
     def note(self, day: str = "") -> None:
@@ -97,12 +99,11 @@ class HistoryCopies:
                 return 0
             self._since = None
             is_done = False
+            written_bytes = 0
             try:
-                written_bytes, is_done = await self._copy(since), True
-            except (EtcdError, sqlite3.Error):
-                # No warning here: the store warns of a failing etcd, and the node warns of a
-                # history file that cannot be written.
-                return 0
+                # The store already warns of a failing etcd, and the node of a failing history file.
+                with self._guard, suppress(EtcdError, sqlite3.Error):
+                    written_bytes, is_done = await self._copy(since), True
             finally:
                 if not is_done:
                     self._mark_due(since)

@@ -1,0 +1,40 @@
+"""A bug in the events, the history or the log is a warning, and the server keeps serving."""
+
+import pytest
+
+from tests.support.servers import PalServer
+
+pytestmark = pytest.mark.real
+
+WARNING = "WARNING: Unexpected error while writing"
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Unlike the shared fixture, this one allows a traceback in the log."""
+    with PalServer(tmp_path) as server:
+        yield server
+
+
+@pytest.mark.parametrize(
+    "owner, function",
+    [
+        ("events.file:EventFile", "add"),
+        ("events.log", "_time_of"),
+        ("history.denials:Denials", "fold"),
+        ("history.denials:Denials", "take_repeats"),
+        ("history.file:HistoryFile", "add"),
+        ("history.tally:Tally", "count"),
+        ("state.debug_log:DebugLog", "_append"),
+    ],
+)
+def test_seats_are_served_while_a_record_fails(server, owner, function):
+    server.start(ahead_s=0)
+    target = f"__import__('pkgutil').resolve_name('palserver.{owner}')"
+    server.execute(f"{target}.{function} = lambda *_, **__: 1 / 0")
+    assert server.take().status == 201
+    server.wait_for_log("ZeroDivisionError")
+    assert [server.take().status for _ in range(3)] == [201, 201, 409]
+    if "debug_log" not in owner:
+        assert "history" in [each["kind"] for each in server.status()["warnings"]]
+    assert server.log.count(WARNING) == 1
