@@ -6,6 +6,7 @@ import gc
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from signal import SIG_IGN, SIGINT, Signals, default_int_handler, getsignal, signal
@@ -14,6 +15,8 @@ import certifi
 import pytest
 
 from fakeserver.pytest_plugin import TriadCache
+from tests.support.cpus import count_workers
+from tests.support.midnight import pause_before_test_s
 
 # The tests start hundreds of programs, and each would compile palclient again without bytecode.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -38,7 +41,14 @@ HOME = pytest.StashKey[Path]()
 @pytest.hookimpl(optionalhook=True)  # `make test-engines` has no xdist
 def pytest_xdist_auto_num_workers() -> int:
     """Return the number of workers for ``-n auto``."""
-    return (os.cpu_count() or 1) + WAITING
+    return count_workers(WAITING)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # outside the test's timeout
+def pytest_runtest_protocol() -> Generator[None, object, object]:
+    """Delay a test that would start just before midnight."""
+    time.sleep(pause_before_test_s(time.time()))
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -87,7 +97,15 @@ def pytest_configure(config: pytest.Config) -> None:
         from hypothesis import HealthCheck, settings
 
         slow = [HealthCheck.too_slow]
-        settings.register_profile("untimed", deadline=None, suppress_health_check=slow)
+        # Every run tries the same examples. --hypothesis-seed=N selects others.
+        is_fixed = config.getoption("--hypothesis-seed") is None
+        settings.register_profile(
+            "untimed",
+            deadline=None,
+            suppress_health_check=slow,
+            derandomize=is_fixed,
+            database=None,
+        )
         settings.load_profile("untimed")
 
 

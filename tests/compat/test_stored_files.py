@@ -1,7 +1,6 @@
 """The files that a release wrote for its users open whole. ``programs/store.py`` wrote them."""
 
 import json
-import socket
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from palclient.platforms import registry
 from tests.compat.internals import be_borrower, set_clock
 from tests.compat.releases import RELEASES, STORED, home, released
 from tests.support.fake_registry import StandIn
+from tests.support.ports import closed_port
 
 ORIGINAL = b"[License]\r\nSERVERNAME=1@old\r\n"
 
@@ -127,9 +127,8 @@ def seat_file(borrower, tmp_path, monkeypatch):
 def away(borrower):
     """A client that checks signatures, and whose server refuses connections."""
     key = json.loads((borrower / "facts.json").read_text())["publisher_key"]
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        servers = f"{unused.getsockname()[1]}@127.0.0.1"
+    with closed_port() as unused:
+        servers = f"{unused}@127.0.0.1"
         with palclient.Client(servers, publisher_keys=[key], timeout=0) as client:
             yield client
 

@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Self
 
 from tests.support.null_node import reply, whole_request
+from tests.support.ports import closed_port as closed_port
 
 ACCEPTED_AT_MOST = 2000  # connections in one test
 PACE_S = 0.002  # between single bytes
@@ -285,17 +286,6 @@ def answers_until_the_end(visit: Visit) -> None:
     """Reply in HTTP/1.0, where closing the connection ends the body."""
     if visit.read_request():
         visit.send(b'HTTP/1.0 200 OK\r\n\r\n{"old":true}')
-
-
-# ------------------------------------------------------------------------------ nobody, in two ways
-
-
-@contextmanager
-def closed_port(host: str = "127.0.0.1") -> Iterator[int]:
-    """Yield a port that refuses connections: bound, so that no other process gets it."""
-    with socket.socket() as holder:
-        holder.bind((host, 0))
-        yield holder.getsockname()[1]
 
 
 @contextmanager

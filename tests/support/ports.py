@@ -1,7 +1,8 @@
-"""Ports for programs that must be told their port before they start."""
+"""Ports for programs that must be told their port before they start, and closed ports."""
 
 import random
 import socket
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -22,9 +23,19 @@ def free_ports(count):
 
 
 @contextmanager
+def closed_port(host="127.0.0.1"):
+    """Yield a port that refuses connections, and that the system assigns to no other process."""
+    if sys.platform == "darwin":
+        # macOS does not refuse connections to a bound port without a listener; it ignores them.
+        yield free_ports(1)[0]
+        return
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as holder:
+        holder.bind((host, 0))
+        yield holder.getsockname()[1]
+
+
+@contextmanager
 def closed_ports() -> Iterator[str]:
     """Yield a SERVERNAME of ports on which no server listens during the block."""
-    with socket.socket() as one, socket.socket() as two, socket.socket() as three:
-        for bound in (one, two, three):
-            bound.bind(("127.0.0.1", 0))
-        yield ",".join(f"{bound.getsockname()[1]}@127.0.0.1" for bound in (one, two, three))
+    with closed_port() as one, closed_port() as two, closed_port() as three:
+        yield ",".join(f"{port}@127.0.0.1" for port in (one, two, three))

@@ -2,12 +2,13 @@
 
 import http.client
 import json
+import os
 import socket
 import subprocess
 import sys
 import threading
 import uuid
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from fakeserver.http.ports import CAN_RESERVE, Port
@@ -139,6 +140,10 @@ class PalServer(Wire):
         return self
 
     def __exit__(self, *_):
+        if self.process is not None and "COVERAGE_RUN" in os.environ:
+            self.process.terminate()  # a killed process writes no coverage data
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(5)
         self.kill()
         self._reserved.close()
 

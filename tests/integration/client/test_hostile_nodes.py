@@ -33,6 +33,7 @@ from palclient.runtime.threads import run
 from palclient.transport.exchange import Transport
 from tests.support import faulty_servers, scripted_nodes
 from tests.support.faulty_servers import Behaviour, Server
+from tests.support.ports import closed_port
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.scripted_nodes import Node
 
@@ -638,9 +639,8 @@ def test_an_ipv6_triad_works_and_is_shown_in_brackets(new_client: Callable[[str]
         ):
             assert lease.valid
         assert f"host: [::1]:{server.port}".encode() in server.requests[0].lower()
-        with socket.socket(socket.AF_INET6) as bound:  # it does not listen, so it refuses
-            bound.bind(("::1", 0))
-            other = bound.getsockname()[1]
+        with closed_port("::1") as bound:  # it does not listen, so it refuses
+            other = bound
             with pytest.raises(NoServerReachable) as caught:
                 new_client(f"{other}@[::1]").checkout("X", timeout=SHORT_S)
             probes_by_server(caught.value, f"{other}@[::1]")

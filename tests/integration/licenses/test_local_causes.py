@@ -3,12 +3,12 @@
 import asyncio
 import json
 import pickle
-import socket
 
 import pytest
 
 import palclient
 from palclient import AsyncClient, Client, NoServerReachable, SeatsTaken, cli
+from tests.support.ports import closed_port
 from tests.support.servers import PalServer
 
 pytestmark = pytest.mark.real
@@ -30,9 +30,8 @@ def redirected(server, tmp_path, monkeypatch):
     ):
         for name in names:
             monkeypatch.setenv(name, str(tmp_path / folder))
-    with socket.socket() as stopped:
-        stopped.bind(("127.0.0.1", 0))
-        old = f"{stopped.getsockname()[1]}@127.0.0.1"
+    with closed_port() as stopped:
+        old = f"{stopped}@127.0.0.1"
         (site := tmp_path / "site/palclient/palclient.ini").parent.mkdir(parents=True)
         site.write_text(f"[License]\nSERVERNAME={old}\n")
         own = palclient.save_servername(old)

@@ -17,8 +17,7 @@ from palclient.licenses.file.templates import sign_license
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.servers import HOST, PalServer
 
-TODAY = datetime.now(UTC).date()
-LATER = TODAY + timedelta(days=100)
+LATER = datetime.now(UTC).date() + timedelta(days=100)
 
 
 def refusal(local_license, feature="CAM", **more):
@@ -122,7 +121,7 @@ def test_a_trial_counts_from_its_first_use(local_license):
     path.write_text(path.read_text().replace(" HOSTID", " trial_days=9999 HOSTID"))
     local_license.move_clock(days=50)
     last_day = use(local_license)
-    assert (last_day - TODAY).days in {63, 64, 65}
+    assert (last_day - datetime.now(UTC).date()).days in {63, 64, 65}
     local_license.move_clock(days=13.9)
     assert use(local_license) == last_day
     local_license.move_clock(days=0.2)

@@ -38,7 +38,6 @@ from tests.support.license_sources import (
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.servers import HOST, PalServer, new_id
 
-TODAY = datetime.now(UTC).date()
 THEIRS, SECOND, THIRD = new_id(), new_id(), new_id()
 
 
@@ -218,7 +217,7 @@ def test_at_the_end_of_the_trial_a_full_pool_queues(local_license, site):
 
 @pytest.mark.real
 def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
-    last = TODAY + timedelta(days=10)
+    last = datetime.now(UTC).date() + timedelta(days=10)
     year = local_license.write("CAM", expires=last).read_text()
     later = last + timedelta(days=365)
     renewal = local_license.write("CAM", starts=last + timedelta(days=1), expires=later).read_text()
@@ -231,7 +230,7 @@ def test_the_renewal_in_the_file_takes_over_at_midnight(local_license, site):
 
 
 def test_a_command_that_stops_at_a_loss_goes_on_with_the_renewal(local_license, monkeypatch):
-    last = TODAY + timedelta(days=10)
+    last = datetime.now(UTC).date() + timedelta(days=10)
     year = local_license.write("CAM", expires=last).read_text()
     renewal = local_license.write("CAM", starts=last + timedelta(days=1)).read_text()
     local_license.path.write_text(year + renewal)

@@ -195,7 +195,7 @@ def test_links_work(page: Path) -> None:
 
 def test_the_documented_commands_exist(capsys: pytest.CaptureFixture[str]) -> None:
     """Pages show only targets of the Makefile and commands of palclient."""
-    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
     targets = set(re.findall(r"^([a-z-]+):", makefile, flags=re.MULTILINE))
     shown = "\n".join(block.text for block in all_blocks("sh", "bat", "console"))
     assert (

@@ -38,7 +38,8 @@ def test_named_source_paths_exist() -> None:
 
 def test_named_make_targets_exist() -> None:
     """Renaming a target leaves no stale command on a page."""
-    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
+    makefile = "".join((ROOT / name).read_text("utf-8") for name in ("Makefile", "tools/extra.mk"))
+    targets = re.findall(r"^([a-z-]+):", makefile, re.MULTILINE)
     assert not [
         (page, name) for page, name in find_in_pages(r"`make\s+([a-z-]+)") if name not in targets
     ]

@@ -8,7 +8,6 @@ The exit status is that of the fake triad's simulation.
 
 import argparse
 import gc
-import os
 import sys
 import time
 from collections import Counter
@@ -22,6 +21,7 @@ from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.prove import NOT_CAUGHT, STORIES, VIOLATED, at_least, progress
 from tests.simulation.fake_triad.shortcuts import no_guards
 from tests.simulation.fake_triad.shrink import shrunk
+from tests.support.cpus import count_cpus
 
 HISTORIES = 5_000
 BATCH = 20
@@ -80,7 +80,7 @@ def main(argv=None):
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.etcd_triad.prove")
     parser.add_argument("--histories", type=at_least(1), default=HISTORIES)
     parser.add_argument("--seed", type=int, default=1, help="the first one")
-    parser.add_argument("--jobs", type=at_least(1), default=os.cpu_count() or 1)
+    parser.add_argument("--jobs", type=at_least(1), default=count_cpus())
     parser.add_argument("--no-mutations", action="store_true")
     parser.add_argument("--replay", choices=PROFILES, metavar="PROFILE")
     options = parser.parse_args(argv)

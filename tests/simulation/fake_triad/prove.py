@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import gc
-import os
 import sys
 import time
 from collections import Counter
@@ -24,6 +23,7 @@ from tests.simulation.fake_triad.mutations import MUTATIONS, Caught, try_mutatio
 from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, Profile
 from tests.simulation.fake_triad.shortcuts import no_guards
 from tests.simulation.fake_triad.shrink import shrunk
+from tests.support.cpus import count_cpus
 
 BATCH = 25  # histories per task; a small number keeps the progress display current
 FLEXNET_HISTORIES = 50  # with grants="flexnet", and as many replicated, from the same seeds
@@ -149,7 +149,7 @@ def arguments(argv: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--jobs",
         type=at_least(1),
-        default=os.cpu_count() or 1,
+        default=count_cpus(),
         help="processes (default: one per core)",
     )
     parser.add_argument("--no-mutations", action="store_true", help="histories only")

@@ -1,0 +1,55 @@
+"""The layout of the test suite, and the helpers that make it independent of the machine."""
+
+import os
+import re
+import socket
+import sys
+
+import pytest
+
+from tests.support.cpus import WORKER_LIMIT, count_workers
+from tests.support.midnight import DAY_S, pause_before_test_s
+from tests.support.ports import closed_port
+from tests.support.processes import ROOT
+
+
+def test_no_file_imports_a_test_module():
+    pattern = re.compile(r"^ *(from|import) tests\b[^#\n]*\btest_", re.MULTILINE)
+    files = [
+        path for top in ("tests", "benchmarks", "tools") for path in ROOT.glob(f"{top}/**/*.py")
+    ]
+    assert files
+    assert [path for path in files if pattern.search(path.read_text("utf-8"))] == []
+
+
+@pytest.mark.parametrize(
+    "allowed, files, workers",
+    [
+        (64, {}, WORKER_LIMIT),
+        (4, {"cpu.max": "max 100000"}, 5),
+        (64, {"cpu.max": "200000 100000"}, 3),
+        (64, {"pod/cpu.max": "50000 100000", "pod/job/cpu.max": "400000 100000"}, 2),
+        (64, {"cpu/cpu.cfs_quota_us": "150000", "cpu/cpu.cfs_period_us": "100000"}, 3),
+        (4, {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 5),
+    ],
+)
+def test_the_pool_follows_the_usable_cpus(tmp_path, monkeypatch, allowed, files, workers):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(allowed), raising=False)
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in (files | {"proc/self/cgroup": "0::/pod/job"}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert count_workers(1, tmp_path) == workers
+
+
+@pytest.mark.parametrize("from_midnight_s, pause_s", [(-100, 0), (-20, 21), (1, 0)])
+def test_no_test_starts_just_before_midnight(from_midnight_s, pause_s):
+    assert pause_before_test_s(20_000 * DAY_S + from_midnight_s) == pause_s
+
+
+def test_a_closed_port_is_not_bound_on_macos(monkeypatch):
+    with monkeypatch.context() as patch, socket.socket() as other:
+        patch.setattr(sys, "platform", "darwin")
+        with closed_port() as port:
+            other.bind(("127.0.0.1", port))
+            assert other.getsockname()[1] == port
