@@ -1,4 +1,4 @@
-"""This build against an earlier one: ``make bench BASELINE=4c794396``.
+"""This build against an earlier one: ``make bench BASELINE=3781744a``.
 
 The variable BASELINE_PYTHON names the Python in which the earlier build is installed.
 """

@@ -10,7 +10,7 @@ The import loads only this file; each name is imported from its module when it i
 
 import sys
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 # Type checkers and tools that freeze a program read these imports; they never run. The value is not
 # a constant, since a compiler such as Nuitka would drop the block.

@@ -14,24 +14,42 @@ concurrency:
 
 jobs:
   checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: # those of .ci/run
+          - test docs test-long
+          - test-python-latest
+          - test-compat test-restart
+          - test-triad
+          - test-gui test-browser test-proxies
+          - test-bundle test-clusters test-powershell
+          - test-windows-system
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    # Some targets install Debian packages, which needs root.
+    container:
+      image: python:3.11-bookworm
+      options: --init
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the tests run the code of earlier releases
           persist-credentials: false
-      - uses: actions/setup-python@v7
-        with:
-          python-version: "3.11"
-      - run: make lint test-compat docs
+      - uses: mamba-org/setup-micromamba@v3
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make ${{ matrix.targets }}
 
   tests:
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, windows-latest, macos-latest]
-        python: ["3.11", "3.14"]
+        python: ["3.11", "3.15"]
+        include:
+          - { os: ubuntu-latest, python: "3.12" }
+          - { os: ubuntu-latest, python: "3.13" }
+          - { os: ubuntu-latest, python: "3.14" }
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
@@ -44,9 +62,14 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: requirements/dev.txt
-      - run: python -m pip install --require-hashes -r requirements/dev.txt
-      - run: python -m pip install --no-deps --no-build-isolation --editable .
-      - run: python -m pytest -n 3 --dist loadscope -m "not slow"
+      - if: runner.os != 'Windows'
+        run: make demo test-portable
+      - if: runner.os == 'Windows' # the Makefile needs POSIX
+        shell: bash
+        run: |
+          python -m pip install --require-hashes -r requirements/dev.txt
+          python -m pip install --no-deps --no-build-isolation --editable .
+          python -m pytest -n 3 --dist loadscope -m "not slow"
 
   bundle:
     strategy:

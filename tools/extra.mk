@@ -1,0 +1,329 @@
+# The less common targets. The Makefile includes this file.
+
+.PHONY: help-all fast fmt quick short types test-dialogs test-engines test-page load test-portable
+.PHONY: test-all compare prove prove-triad races mutants soak bundle test-bundle
+.PHONY: test-bundle-windows test-systemd pyz lock test-lowest test-newest test-pythons
+.PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
+.PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
+.PHONY: test-clusters
+
+define HELP_ALL
+
+Build
+  bundle                the server as a zip that needs no Python, in dist; ETCD=PATH adds etcd
+  pyz                   the redirect tool as one file, for Python 3.11 or later
+
+Test one part; each target installs the tools that it needs
+  test-portable         every test without the mark "slow" (15 min)
+  test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
+  test-proxies          checkouts through tinyproxy, nginx and haproxy
+  test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
+  test-desktop          the dialogs, and the example programs with windows
+  test-frozen           frozen programs (PyInstaller, cx_Freeze)
+  test-clusters         process pools, Dask, Ray, gunicorn and Celery (5 min), and Slurm
+                        if it is installed (Debian: apt install slurm-wlm munge)
+  test-bundle           the zip for Linux
+  test-systemd          that zip in an emulated Debian, through a reboot (root; 10 min)
+
+Test for Windows; all but the last two run under Wine
+  test-windows          test-portable
+  test-windows-system   only those that touch the operating system
+  test-dialogs-windows  the frozen Tk and Qt examples
+  test-bundle-windows   the zip for Windows
+  test-powershell       the scripts for Intune, in PowerShell 7
+  test-refusals         test-portable, where a closed port refuses after 2 s (Linux, root)
+
+Look for rare faults
+  prove                 simulate thousands of failure histories, and test the checkers (25 min)
+  prove-triad           only those of palserver on etcd (15 min)
+  mutants               plant bugs in the code for seats, borrowing and keys; list survivors
+  races                 run test-portable with delayed threads, to find flaky tests (25 min)
+  soak                  run two hundred clients with failing servers, look for leaks (30 min)
+
+Measure
+  compare               compare the failovers of palserver with Redis and etcd (20 min)
+
+Prepare a release
+  test-all              run all checks and all tests
+  test-lowest           run test-portable with the oldest packages that pyproject.toml admits
+  test-newest           the same with the newest packages
+  test-pythons          the same with the other Pythons of this machine
+  linkcheck             check the links of the manual to other sites (needs the internet)
+  release-check         build the packages, and try them in new environments
+  lock                  update the pinned requirements
+endef
+
+help-all: export HELP_ALL_TEXT = $(HELP_ALL)
+help-all: help
+	@printf '%s\n' "$$HELP_ALL_TEXT"
+
+# Names that earlier releases documented.
+fast: test-portable
+fmt: format
+quick: lint-style
+short: test-short
+types: lint-types
+test-dialogs: test-gui
+test-engines: test-clusters
+test-page: test-browser
+load: PARTS = server
+load: bench
+
+test-portable: $(READY)
+	$(PARALLEL) -m 'not slow'
+
+test-all: lint docs
+	$(BIN)/python -m pytest
+
+# -------------------------------------------------------------------------------------- rare faults
+
+$(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
+	@echo 'Installing $< into $(@D).'
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/python -m $(PIP_INSTALL) --require-hashes -r $<
+	@touch $@
+
+# Skips Redis unless redis-server and the Python package redis are installed.
+# Options: EPISODES=10 ROUNDS=5
+compare: $(READY) etcd
+	@$(BIN)/python -m benchmarks.compare $(EPISODES:%=--episodes %)
+	@$(BIN)/python -m benchmarks.triad $(ROUNDS:%=--rounds %)
+
+# Options of the simulation: SECONDS=60 or HISTORIES=40000, and SEED=7.
+# Those two limit the fake triad; TRIAD_HISTORIES=500 limits palserver on etcd (5,000).
+# make prints its exit status: "Error 1" is a broken guarantee, "Error 3" a mutation not caught.
+# EPISODES=300 adds chaos tests with real processes, and FAILOVERS=50 failovers of each kind.
+FAILOVERS ?= 50
+CHAOS = $(BIN)/python -m tests.system.chaos --episodes $(EPISODES) --failovers $(FAILOVERS) \
+        $(SEED:%=--seed %)
+
+prove: $(READY)
+	@# --help checks the numbers before the simulation starts.
+	@$(if $(EPISODES),$(CHAOS) --help >/dev/null)
+	@$(BIN)/python -m tests.simulation.etcd_triad.prove \
+	    $(TRIAD_HISTORIES:%=--histories %) $(SEED:%=--seed %)
+	@$(BIN)/python -m tests.simulation.fake_triad.prove \
+	    $(SECONDS:%=--seconds %) $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
+	@$(if $(EPISODES),$(CHAOS))
+
+# Options: HISTORIES=500 SEED=7
+prove-triad: $(READY)
+	@$(BIN)/python -m tests.simulation.etcd_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
+
+# Option: TESTS=tests/integration/client/test_events.py
+races: $(READY)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=tests -m 'not slow' $(TESTS)
+	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=threads -m 'not slow' $(TESTS)
+
+# Options: MUTANTS=40 (for each area) SEED=1 AREAS='loans triad-keys'
+mutants: $(READY) $(VENV)-mutants/.ready
+	@$(VENV)-mutants/bin/python tools/mutation/run.py \
+	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS)
+
+# Options: SECONDS=1800 SEED=7
+soak: $(READY)
+	@$(BIN)/python -m tests.system.chaos.soak $(SECONDS:%=--seconds %) $(SEED:%=--seed %)
+
+# ---------------------------------------------------------------------------------------- packaging
+
+# A program needs the C library that it was built for, or a later one. conda-forge builds its Python
+# for an old one, so the zip gets that Python where micromamba can fetch it.
+ifeq ($(shell uname -s; command -v micromamba >/dev/null && echo micromamba),Linux micromamba)
+BUNDLE        := $(VENV)-bundle-conda
+BUNDLE_PYTHON := $(VENV)-bundle-python/bin/python
+GLIBC         ?= 2.28
+
+bundle: $(BUNDLE_PYTHON)
+
+$(BUNDLE_PYTHON):
+	CONDA_OVERRIDE_GLIBC=2.28 micromamba create -q -y -p '$(abspath $(VENV))-bundle-python' \
+	    --override-channels -c conda-forge python=3.13
+else
+BUNDLE        := $(VENV)-bundle
+BUNDLE_PYTHON := $(PYTHON)
+endif
+
+# Its environment has no development tools, so none of them can get into the zip.
+# Options: ETCD=path/to/etcd GLIBC=2.34
+bundle:
+	@PYTHONPATH='$(CURDIR)/tools/bundle/old_wheels' $(MAKE) -s --no-print-directory \
+	    VENV=$(BUNDLE) PYTHON='$(BUNDLE_PYTHON)' REQUIREMENTS=requirements/bundle.txt venv
+	@$(BUNDLE)/bin/python -m tools.bundle $(if $(ETCD),--etcd '$(ETCD)') $(GLIBC:%=--glibc %)
+
+test-bundle: $(READY) bundle
+	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/system/packaging/bundle/test_bundle.py
+
+test-bundle-windows:
+	@PYTHON='$(PYTHON)' tools/wine.sh setup
+	tools/wine.sh python -m tools.bundle
+	TEST_BUNDLE=1 tools/wine.sh python -m pytest tests/system/packaging/bundle/test_bundle.py
+
+test-systemd: $(READY) bundle
+	@sh tools/make_guest.sh build/guest
+	TEST_BUNDLE=1 GUEST='$(CURDIR)/build/guest' $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
+
+PYZ ?= palclient-redirect.pyz
+
+pyz: venv-demo
+	@$(BIN)/python tools/pyz.py $(PYZ)
+	@echo '$(PYZ) is ready: python3 $(PYZ) --help'
+
+# ------------------------------------------------------------------------------------- dependencies
+
+# One lock file for all operating systems and for Python 3.11 or later. uv ignores the settings of
+# pip and reads the public index, so the hashes are those of the published files. Versions change
+# only if they must; `make lock UPGRADE=--upgrade` upgrades all of them.
+UV      := $(VENV)-lock/bin/uv
+RESOLVE := $(UV) pip compile --quiet --universal --python-version 3.11 \
+           --generate-hashes --no-header --no-emit-index-url --no-emit-find-links
+UPGRADE ?=
+
+lock: $(READY) $(UV)
+	$(RESOLVE) $(UPGRADE) --all-extras pyproject.toml requirements/dev.in -o requirements/dev.txt
+	$(RESOLVE) $(UPGRADE) requirements/lock.in -o requirements/lock.txt
+	$(RESOLVE) $(UPGRADE) requirements/mutants.in -o requirements/mutants.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt requirements/desktop.in \
+	    -o requirements/desktop.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml requirements/docs.in \
+	    -o requirements/docs.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt requirements/release.in \
+	    -o requirements/release.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt requirements/page.in \
+	    -o requirements/page.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml \
+	    requirements/engines.in -o requirements/engines.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt pyproject.toml requirements/demo.in \
+	    -o requirements/demo.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt --extra server --extra cli --extra tls \
+	    pyproject.toml requirements/bundle.in -o requirements/bundle.txt
+	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
+	    --all-extras pyproject.toml requirements/wine.in -o requirements/wine.txt
+	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
+	    requirements/wine-qt.in -o requirements/wine-qt.txt
+	@echo 'Done. Check the changes, then run make test.'
+
+$(UV): requirements/lock.txt
+	@echo 'Creating $(VENV)-lock, which contains only uv.'
+	@$(PYTHON) -m venv $(VENV)-lock
+	@$(VENV)-lock/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/lock.txt
+	@touch $@
+
+# Each set of versions has an environment of its own, beside .venv.
+TEST_WITH = $(MAKE) --no-print-directory test-portable VENV=$(VENV)
+
+# Development tools are not held down: only the versions in pyproject.toml are promised to users.
+test-lowest: $(UV)
+	@mkdir -p build
+	$(RESOLVE) --upgrade --resolution lowest-direct --all-extras pyproject.toml \
+	    -o build/lowest-direct.txt
+	$(RESOLVE) --upgrade --constraints build/lowest-direct.txt --all-extras pyproject.toml \
+	    requirements/dev.in -o build/lowest.txt
+	@$(TEST_WITH)-lowest REQUIREMENTS=build/lowest.txt
+
+test-newest: $(UV)
+	@mkdir -p build
+	$(RESOLVE) --upgrade --all-extras pyproject.toml requirements/dev.in -o build/newest.txt
+	@$(TEST_WITH)-newest REQUIREMENTS=build/newest.txt
+
+# Names on the PATH, or paths: PYTHONS=/path/to/python3.14. What pyenv puts on the PATH fails for
+# versions that are not selected, so its folder is searched as well.
+PYTHONS    ?= python3.12 python3.13 python3.14 python3.15
+PYENV_ROOT ?= $(HOME)/.pyenv
+FIND_PYTHON = found=; \
+	for python in $$name $(PYENV_ROOT)/versions/$${name\#python}.*/bin/python3; do \
+	    if $$python -c '' 2>/dev/null; then found=$$python; break; fi; \
+	done
+
+test-pythons:
+	@status=0; for name in $(PYTHONS); do \
+	    $(FIND_PYTHON); \
+	    if test -z "$$found"; then echo "$$name was not found, and is not tested."; continue; fi; \
+	    version=$$($$found -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
+	    $(TEST_WITH)-$$version PYTHON=$$found || status=1; \
+	done; exit $$status
+
+# --------------------------------------------------------------------- other platforms and programs
+
+# In a Wine of its own, since the test changes its screen and restarts it.
+test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
+test-dialogs-windows: desktop-tools
+	@PYTHON='$(PYTHON)' tools/wine.sh setup qt
+	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen/test_windows.py
+
+test-desktop: test-gui
+	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_loop_kinds.py
+	@$(DESKTOP)/bin/python -m benchmarks.window
+
+test-frozen: desktop-tools
+	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
+
+# HISTORIES=50 SEED=100 adds so many histories. Without --real, the command uses a virtual clock.
+test-restart: $(READY)
+	$(BIN)/python -m pytest -n 2 tests/system/chaos/test_recovery.py
+	$(if $(HISTORIES),$(BIN)/python -m tests.simulation.recovery --real --histories $(HISTORIES) $(SEED:%=--seed %))
+
+test-proxies: $(READY)
+	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'
+	REQUIRE_PROXIES=1 PATH="$(CURDIR)/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/system/proxies
+
+TESTS ?= tests
+
+# One test at a time: all programs under Wine share one process for their system calls.
+test-windows:
+	@PYTHON='$(PYTHON)' tools/wine.sh setup
+	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
+
+# The tests that touch the operating system. None may depend on a heartbeat of 0.1 s.
+SYSTEM_TESTS := tests/unit/palclient/platforms tests/unit/palclient/redirect \
+    tests/unit/palclient/test_config.py tests/unit/palclient/test_atomic_write.py \
+    tests/integration/platforms tests/integration/transport/test_transport.py \
+    tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
+    tests/project/examples/test_services.py
+
+test-windows-system: TESTS = $(SYSTEM_TESTS)
+test-windows-system: test-windows
+
+# Needs ip and nft, which test-hosts installs.
+test-refusals: $(READY)
+	$(PARALLEL) -p tests.support.plugins.slow_refusals -m 'not slow' $(TESTS)
+
+POWERSHELL := $(CURDIR)/build/powershell
+
+test-powershell: $(READY)
+	@command -v pwsh >/dev/null || test -x '$(POWERSHELL)/bin/pwsh' || \
+	    micromamba create -q -y -p '$(POWERSHELL)' --override-channels -c conda-forge 'powershell>=7' \
+	    || { echo 'Install PowerShell 7, or micromamba, which fetches it.' >&2; exit 1; }
+	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
+	    tests/project/docs/test_windows_page.py tests/unit/palclient/cli/test_completion.py
+
+# Creates network namespaces, and removes them. SEED=7 selects other faults.
+HOST_TOOLS := iproute2 nftables conntrack
+
+test-hosts: $(READY) etcd
+	@# Where they are missing, and cannot be installed so, the tests are skipped, and say why.
+	@type ip nft conntrack >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
+	    ! command -v apt-get >/dev/null || apt-get install -qq -y $(HOST_TOOLS) || true
+	$(BIN)/python -m pytest tests/system/hosts
+
+linkcheck: docs
+	$(DOCS)/bin/sphinx-build -q -b linkcheck -d build/doctrees docs build/linkcheck
+
+# Uploads nothing. build/release has the packages afterwards.
+RELEASE := $(VENV)-release
+
+release-check:
+	@$(MAKE) -s --no-print-directory VENV=$(RELEASE) REQUIREMENTS=requirements/release.txt venv
+	@set --; for name in $(PYTHON) $(PYTHONS); do \
+	    $(FIND_PYTHON); \
+	    if test -n "$$found"; then set -- "$$@" "$$found"; \
+	    else echo "$$name was not found, and is not tested."; fi; \
+	done; $(RELEASE)/bin/python -m tools.release_check "$$@"
+
+# Cluster engines, without the development tools. With CI set, the slow tests are left out.
+ENGINES := $(VENV)-engines
+
+test-clusters:
+	@$(MAKE) -s --no-print-directory VENV=$(ENGINES) REQUIREMENTS=requirements/engines.txt venv || \
+	    { echo 'The packages of requirements/engines.txt could not be installed, so no engine was' \
+	        'tested. They need a package index, which pip must reach.' >&2; exit 1; }
+	$(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')
