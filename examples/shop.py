@@ -150,18 +150,24 @@ class Shop:
                 "UPDATE sales SET releases_left = releases_left - 1 WHERE key = ?", place[:1]
             )
 
-    def renew(self, key: str, last_day: date) -> None:
+    def renew(self, key: str, last_day: date, *, shorten: bool = False) -> str | None:
         """Move the last day that is paid. The next license of each computer follows it."""
         with self._open_sale(key) as (db, sale):
-            if str(last_day) < sale["last_day"]:
-                raise Refused(f"This key already lasts until {sale['last_day']}.")
+            # Payment notifications can arrive out of order, and must not take paid time away.
+            if str(last_day) < sale["last_day"] and not shorten:
+                raise Refused(
+                    f"This key already lasts until {sale['last_day']}. If that date is a mistake,"
+                    " add --shorten. Licenses that were already issued keep their dates."
+                )
             db.execute("UPDATE sales SET last_day = ? WHERE key = ?", (str(last_day), sale["key"]))
+        return _warn_if_blocked(sale)
 
-    def upgrade(self, key: str, version: str) -> None:
+    def upgrade(self, key: str, version: str) -> str | None:
         """Let the next licenses of a key cover this version. A subscription covers all anyway."""
         Feature(FEATURE, version=version)  # raises for a version that no license can have
         with self._open_sale(key) as (db, sale):
             db.execute("UPDATE sales SET version = ? WHERE key = ?", (version, sale["key"]))
+        return _warn_if_blocked(sale)
 
     def block(self, key: str) -> None:
         """Issue no more licenses for a key that was refunded or has leaked."""
@@ -260,6 +266,12 @@ def _read_sale(db: sqlite3.Connection, key: str) -> Sale:
     }
 
 
+def _warn_if_blocked(sale: Sale) -> str | None:
+    if sale["is_blocked"]:
+        return "The change is saved, but this key is blocked and gets no licenses. Sell a new key."
+    return None
+
+
 def _check_computer(computer_id: str) -> str:
     if not re.fullmatch("[0-9A-Fa-f]{12}", computer_id):
         raise Refused("This is not the ID of a computer.")
@@ -307,6 +319,18 @@ def serve(shop: Shop, port: int) -> None:
     uvicorn.run(make_app(shop), host="127.0.0.1", port=port)
 
 
+def _print(result: str) -> None:
+    """Print a result without losing characters: Windows redirects output in a legacy code page."""
+    try:
+        print(result)
+    except UnicodeEncodeError:
+        if result.startswith(("{", "[")):
+            print(json.dumps(json.loads(result), indent=2))
+        else:
+            # Replacing a character would invalidate the license's signature.
+            sys.stdout.buffer.write(f"{result}\n".encode())
+
+
 def main() -> None:
     """Run one command."""
     parser = argparse.ArgumentParser(description="Sell keys, and help their owners.")
@@ -317,11 +341,14 @@ def main() -> None:
         command = commands.add_parser(name, help=run.__doc__)
         command.set_defaults(run=run)
         for argument in list(inspect.signature(run).parameters)[1:]:
-            command.add_argument(argument, type=kinds.get(argument, str))
+            if argument == "shorten":
+                command.add_argument("--shorten", action="store_true", help="allow an earlier day")
+            else:
+                command.add_argument(argument, type=kinds.get(argument, str))
     given = vars(parser.parse_args())
     try:
         shop = Shop("shop.db", PublisherKey.load("publisher.pem"))
-        print(given.pop("run")(shop, **given) or "Done.")
+        _print(given.pop("run")(shop, **given) or "Done.")
     except (Refused, ConfigError) as error:
         sys.exit(str(error))
 

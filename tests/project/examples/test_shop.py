@@ -1,6 +1,7 @@
 """The example shop over HTTP, with the program's function and a real checkout."""
 # ruff: noqa: F811 - fixtures
 
+import io
 import json
 import ssl
 import sys
@@ -284,6 +285,25 @@ def test_support_sees_when_each_computer_last_asked(shop, pass_days):
     assert json.loads(shop.show(other))["last_asked"] == {A: first}
 
 
+@pytest.mark.parametrize("name", ["Łukasz 𠮷", "Müller €"])
+def test_names_survive_a_legacy_code_page(local_license, tmp_path, monkeypatch, name):
+    def run(*words):
+        monkeypatch.setattr(sys, "argv", ["shop.py", *words])
+        monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), "cp1252"))
+        example.main()
+        sys.stdout.flush()
+        return sys.stdout.buffer.getvalue()
+
+    monkeypatch.chdir(tmp_path)
+    local_license.key.save("publisher.pem")
+    key = run("sell", "17", name, "1").decode()
+    assert json.loads(run("show", key).decode("cp1252"))["customer"] == name
+    assert json.loads(run("find", "17").decode("cp1252"))[0]["customer"] == name
+    install_license(run("activate", key, computer_id()), **local_license.arguments)
+    with checkout("SKETCH", **local_license.arguments) as lease:
+        assert lease.vendor_string == name
+
+
 def test_the_commands(local_license, tmp_path, monkeypatch, capsys):
     def run(*words):
         monkeypatch.setattr(sys, "argv", ["shop.py", *words])
@@ -294,9 +314,15 @@ def test_the_commands(local_license, tmp_path, monkeypatch, capsys):
     local_license.key.save("publisher.pem")
     key = run("subscribe", "17", "Example Ltd", "2", "2140-01-31")
     bought = run("sell", "18", "Other Ltd", "1")
+    run("renew", key, "2410-02-28")
+    with pytest.raises(SystemExit, match="--shorten"):
+        run("renew", key, "2140-02-28")
+    run("renew", key, "2140-02-28", "--shorten")
     assert run("renew", key, "2140-02-29") == run("upgrade", bought, "2") == "Done."
     assert "14-mar-2140" in run("activate", key, A)
     assert run("release", key, A) == run("block", key) == "Done."
+    assert "is blocked" in run("renew", key, "2140-02-29")
+    assert "is blocked" in run("upgrade", key, "1.0")
     assert json.loads(run("find", "example")) == [json.loads(run("show", key))]
     with pytest.raises(SystemExit, match="no longer valid"):
         run("activate", key, A)
