@@ -67,7 +67,7 @@ html_theme_options = {"top_of_page_buttons": []}
 
 # The pages in the order in which they are read; others of the same folder follow by themselves.
 MENU = {
-    "Start": ["install", "tutorial", "upgrade", "benchmarks"],
+    "Start": ["install", "tutorial", "troubleshooting", "upgrade", "benchmarks"],
     "How to": [
         "howto/ship-an-application",
         "howto/web-shop",

@@ -1,6 +1,6 @@
 """Test the control port and ``palclient triad``, which work from any language.
 
-Specification: F, docs/reference/control.md.
+Specification: F, docs/reference/fault-injection.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Test what the page of a fake triad is made from: the HTML file, the events, the holders.
 
-``tests/system/browser`` opens it in a browser. Specification: docs/reference/control.md.
+``tests/system/browser`` opens it in a browser. Specification: docs/reference/fault-injection.md.
 """
 
 from __future__ import annotations

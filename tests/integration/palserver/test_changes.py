@@ -324,7 +324,7 @@ def without_etcd(command):
 
 def type_upkeep(words, server, **replaced):
     """Run the commands of the guide that have these words, with the server's folders."""
-    page = blocks(ROOT / "docs/howto/upkeep.md")
+    page = blocks(ROOT / "docs/howto/server-maintenance.md")
     text = next(each.text for each in page if each.kind == "sh" and words in each.text)
     folder = server.license.parent
     replaced |= {"/etc/palserver": folder, "/var/lib/palserver": server.state}

@@ -15,7 +15,7 @@ from typing import TypeGuard
 import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs" / "explanation" / "design.md"
+PAGE = ROOT / "docs" / "explanation" / "architecture.md"
 
 
 def layers(package: str) -> list[list[str]]:

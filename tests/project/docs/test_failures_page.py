@@ -1,4 +1,4 @@
-"""docs/reference/failures.md has each error class and exit code, with the facts of the code.
+"""docs/reference/errors.md has each error class and exit code, with the facts of the code.
 
 ``PALCLIENT_REWRITE=1`` writes the table of numbers; read the difference.
 """
@@ -15,7 +15,7 @@ from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS, SEATS
 from palserver.model.problems import PROBLEMS
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "failures.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "errors.md"
 
 
 def rows(heading):

@@ -1,4 +1,4 @@
-"""The table of a lease's phases in docs/explanation/lease.md is generated from the code.
+"""The table of a lease's phases in docs/explanation/lease-lifecycle.md is generated from the code.
 
 ``PALCLIENT_REWRITE=1`` writes it; read the difference.
 """
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, Phase
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "explanation" / "lease.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "explanation" / "lease-lifecycle.md"
 TABLE = re.compile(r"^\| event \| `HELD`.*?\n(?=\n)", flags=re.MULTILINE | re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""Run the commands of docs/howto/redirect-a-fleet.md in order, on a fleet of two clients."""
+"""Run the commands of docs/howto/redirect-clients.md in order, on a fleet of two clients."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from fakeserver import FakeTriad
 from tests.support.processes import BRISK_S, LIMIT_S
 from tools.markdown import ROOT, Block, run_blocks
 
-PAGE = ROOT / "docs" / "howto" / "redirect-a-fleet.md"
+PAGE = ROOT / "docs" / "howto" / "redirect-clients.md"
 OLD = "27000@lic1,27000@lic2,27000@lic3"
 NEW = "27000@new1,27000@new2,27000@new3"
 OLD_INI = """\
@@ -29,7 +29,7 @@ palclient() {{
 }}
 """
 RUN_LIMIT_S = 60.0
-REFUSED, NEEDS_CHANGE = 2, 3
+NEEDS_CHANGE = 3
 
 
 def run(command: str, folder: Path, names: Mapping[str, str]) -> tuple[int, str]:
@@ -60,10 +60,7 @@ def commands() -> Iterator[tuple[str, str | None]]:
     blocks: list[Block] = []
     run_blocks(PAGE, blocks.append)
     for block in blocks:
-        if block.kind == "console":
-            command, _, output = block.text.removeprefix("$ ").partition("\n")
-            yield command, output
-        elif block.kind == "sh":
+        if block.kind == "sh":
             yield block.text, block.prints
 
 
@@ -81,6 +78,7 @@ def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
         triad.wait_until_serving(LIMIT_S)
         names = {"/mnt/clients": str(tmp_path / "clients"), NEW: triad.servername}
         names[OLD] = old.servername
+        names["--from-host lic1"] = "--from-host 127.0.0.1"
         codes = []
         for command, expected in commands():
             code, output = run(command, tmp_path, names)
@@ -88,5 +86,5 @@ def test_the_commands_redirect_a_fleet_and_undo_it(tmp_path: Path) -> None:
             assert expected is None or output == expected
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
-    assert codes == [REFUSED, 0, 0, 0, NEEDS_CHANGE, 0, 0, 0, 0, 0]
+    assert codes == [0, 0, 0, NEEDS_CHANGE, 0, 0, 0, 0, 0]
     assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini, old_ini]

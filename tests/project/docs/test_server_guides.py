@@ -58,7 +58,7 @@ def test_the_guides_for_publishers(reader):
     ship_an_application(reader)
     reader.follow("web-shop.md")
     assert reader.output_of("shop.py sell") in reader.output_of("shop.py show")
-    reader.follow("after-the-sale.md", after)
+    reader.follow("manage-licenses.md", after)
     assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
     assert reader.run(f"python -c '{USE_THE_FILES}'").split() == ["True", "False"]
 

@@ -68,7 +68,7 @@ def run(script: str, drive: Path, python: str = sys.executable, **variables: str
     return f"{done.returncode}{'!' if done.stderr else ''}"
 
 
-def install(path: Path, value: str = "27000@old") -> None:
+def install(path: Path, value: str = "27000@lic1") -> None:
     """Create the INI file of a client."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"[License]\nSERVERNAME={value}\n")
@@ -101,7 +101,7 @@ def test_a_client_is_compliant_after_the_remediation(tmp_path: Path) -> None:
 
 def test_the_registry_of_a_user_is_redirected(tmp_path: Path) -> None:
     """The scripts run as SYSTEM."""
-    (tmp_path / "value").write_text("27000@old")
+    (tmp_path / "value").write_text("27000@lic1")
     assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION, DETECTION)] == ["1", "0", "0"]
     assert (tmp_path / "value").read_text() == "27000@new1,27000@new2,27000@new3"
 
@@ -111,9 +111,15 @@ def test_a_machine_without_the_application_is_no_failure(tmp_path: Path) -> None
     assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == ["0", "0"]
 
 
+def test_a_client_of_unrelated_servers_is_left_alone(tmp_path: Path) -> None:
+    install(ini := tmp_path / "ProgramData/palclient/palclient.ini", "27000@staging")
+    assert [run(each, tmp_path) for each in (DETECTION, REMEDIATION)] == ["0", "0"]
+    assert "27000@staging" in ini.read_text()
+
+
 def test_a_variable_with_other_servers_is_a_failure(tmp_path: Path) -> None:
     """It outranks all files."""
-    assert run(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@old") == "2!"
+    assert run(DETECTION, tmp_path, PALCLIENT_SERVERNAME="27000@lic1") == "2!"
 
 
 def test_a_damaged_file_is_a_failure(tmp_path: Path) -> None:

@@ -251,10 +251,26 @@ def test_the_end_of_a_window_returns_the_seat(triad: FakeTriad, start: Start, en
     assert not triad.journal.named("expired")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["README.md", "docs/howto/desktop.md"])
+def test_the_first_dialog_example_gets_a_seat(page, triad, screen):
+    pytest.importorskip("tkinter")
+    example = next(block.text for block in blocks(ROOT / page) if "acquire(" in block.text)
+    prelude = (
+        "import tkinter\n"
+        "tkinter.Tk.mainloop = run_the_application = lambda _: print(lease.state.name)\n"
+    )
+    environment = screen | {"PALCLIENT_SERVERNAME": triad.servername}
+    with Child(prelude + example, environment=environment) as child:
+        assert child.end() == 0, child.complained
+        assert child.said == ["HELD"]
+    assert in_use(triad) == 0
+
+
 @needs_qt
 def test_the_test_on_the_page_passes(tmp_path: Path) -> None:
-    """docs/howto/desktop.md, "Test it"."""
-    (test,) = (block for block in blocks(ROOT / "docs/howto/desktop.md") if block.kind == "py")
+    """docs/howto/desktop.md, "Test the application"."""
+    _, test = (block for block in blocks(ROOT / "docs/howto/desktop.md") if block.kind == "py")
     (tmp_path / "test_window.py").write_text(test.text, encoding="utf-8")
     for name in ("qt.py", "activation.py"):
         shutil.copy(ROOT / "examples" / name, tmp_path)

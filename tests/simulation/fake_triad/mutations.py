@@ -54,7 +54,7 @@ CATCH_LIMIT = 3000
 """Give up on a rule after this many histories.
 
 The rarest violation shows in one history of 180. So 3,000 histories miss it by chance once in ten
-million searches, and a search without a result means a defect (docs/explanation/proof.md).
+million searches, and a fruitless search means a defect (docs/explanation/failure-testing.md).
 """
 
 HELD_HISTORIES = 100

@@ -1,6 +1,6 @@
 """The part of the proof that fits the fast suite.
 
-``make prove`` runs thousands of histories (docs/explanation/proof.md).
+``make prove`` runs thousands of histories (docs/explanation/failure-testing.md).
 """
 
 from __future__ import annotations

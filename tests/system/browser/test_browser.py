@@ -1,6 +1,6 @@
 """Use the page of a fake triad in Chromium, as a person would.
 
-``PALCLIENT_REWRITE=1 make test-page`` also takes the pictures of docs/howto/page.md again.
+``PALCLIENT_REWRITE=1 make test-page`` updates the images of docs/howto/fake-triad-dashboard.md.
 """
 
 from __future__ import annotations

@@ -83,11 +83,11 @@ def check_ending(triad: FakeTriad, engine: str, event: str) -> None:
     """Wait until no seat is taken, and compare with the table how that came about."""
     wait_until(lambda: in_use(triad) == 0, "all seats are free")
     is_expired = bool(triad.journal.named("expired"))
-    assert is_expired == table()[engine, event].startswith("after the ttl")
+    assert is_expired == table()[engine, event].startswith("after the TTL")
 
 
 def table() -> dict[tuple[str, str], str]:
     """Return the last column of the table, by the other two."""
-    text = PAGE.read_text(encoding="utf-8").partition("## What stays taken")[2]
+    text = PAGE.read_text(encoding="utf-8").partition("## When seats are released")[2]
     rows = re.findall(r"^\| (.+?) \| (.+?) \| (.+?) \|$", text, flags=re.MULTILINE)
     return {(engine, event): words for engine, event, words in rows[1:]}

@@ -272,7 +272,7 @@ def test_a_program_with_its_own_cluster_is_killed(
         assert in_use(triad) > 0
         child.process.kill()
         if kind == "plugin":
-            check_ending(triad, "Dask", "the program of a `LocalCluster` is killed")
+            check_ending(triad, "Dask", "a `LocalCluster`'s process is killed")
         else:
             check_ending(triad, "Dask budget", "the client is killed")
 

@@ -44,7 +44,7 @@ def test_the_joblib_recipe_runs(triad: FakeTriad, tmp_path: Path) -> None:
     with start(triad, tmp_path, recipe("joblib_job.py", tmp_path).stem) as child:
         assert child.end() == 0, child.complained
     assert child.said == ["[5, 5, 4]"]
-    check_ending(triad, "process pool, joblib", "the pool ends")
+    check_ending(triad, "process pool, joblib", "the pool shuts down")
 
 
 @pytest.mark.parametrize("pool", POOLS)

@@ -100,7 +100,7 @@ def test_the_recipes_run(name: str, address: str, triad: FakeTriad, tmp_path: Pa
     with start(triad, tmp_path, module, RAY_ADDRESS=address) as child:
         assert child.end() == 0, child.complained
     assert child.said == ["[5, 5, 4]"]
-    check_ending(triad, "Ray", "an actor ends, or `palclient.integrations.ray.kill`")
+    check_ending(triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`")
 
 
 @pytest.mark.parametrize("way", ["out of scope", "palclient", "ray.kill", "SIGKILL"])
@@ -123,7 +123,7 @@ def test_the_end_of_an_actor(way: str, triad: FakeTriad) -> None:
     else:
         os.kill(process_id, signal.SIGKILL)
     if way in {"out of scope", "palclient"}:
-        check_ending(triad, "Ray", "an actor ends, or `palclient.integrations.ray.kill`")
+        check_ending(triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`")
     else:
         check_ending(triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process")
 

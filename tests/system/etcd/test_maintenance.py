@@ -1,4 +1,4 @@
-"""The steps of docs/howto/upkeep.md, with signed licenses and a running program."""
+"""The steps of docs/howto/server-maintenance.md, with signed licenses and a running program."""
 # ruff: noqa: F811 - fixtures
 
 import shutil

@@ -1,4 +1,4 @@
-"""The known rules of docs/explanation/triad.md."""
+"""The known rules of docs/explanation/high-availability.md."""
 
 import re
 

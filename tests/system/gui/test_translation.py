@@ -59,7 +59,9 @@ def test_no_text_of_the_dialog_stays_english(start, server, catalogs, toolkit):
 
 def test_the_steps_of_the_guide_translate_a_program_that_starts_elsewhere(tmp_path):
     need(None, "msgfmt")
-    compile_it, install = (each.text for each in blocks(ROOT / "docs/howto/adapt-the-dialog.md"))
+    install, compile_it = (
+        each.text for each in blocks(ROOT / "docs/howto/customize-the-dialog.md")
+    )
     (tmp_path / "de.po").write_text(MSGID.sub(r'msgid "\1"\nmsgstr "«\1»"', TEMPLATE.read_text()))
     subprocess.run(["sh", "-ec", compile_it], cwd=tmp_path, check=True, capture_output=True)
     show = "from palclient import PalError; print(ascii(PalError('').user_message))"

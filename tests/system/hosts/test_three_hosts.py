@@ -1,4 +1,4 @@
-"""Three license servers on machines of their own, by the commands of docs/howto/three-hosts.md."""
+"""Three license servers on machines of their own, by the commands of docs/howto/run-a-triad.md."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from tests.system.hosts.machines import network, why_not
 from tools.markdown import ROOT, blocks
 
 PAGES = ROOT / "docs" / "howto"
-BLOCKS = [*blocks(PAGES / "three-hosts.md"), *blocks(PAGES / "own-etcd.md")]
+BLOCKS = [*blocks(PAGES / "run-a-triad.md"), *blocks(PAGES / "external-etcd.md")]
 OLD, NEW = ("lic1", "lic2", "lic3"), ("lic2", "lic3", "lic4")
 SERVICE = "service --install"
 COMMAND_LIMIT_S = 90.0

@@ -26,7 +26,7 @@ from tests.support.processes import STEADY_S
 pytestmark = pytest.mark.real
 
 ROOT = Path(__file__).resolve().parents[4]
-PAGE = (ROOT / "docs" / "reference" / "control.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference" / "fault-injection.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(

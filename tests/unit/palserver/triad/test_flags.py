@@ -84,7 +84,7 @@ def test_the_election_timeout_follows_the_heartbeat(tmp_path, capsys, interval, 
 @pytest.mark.skipif(not shutil.which("sh"), reason="needs a shell")
 def test_the_guide_lets_systemd_start_etcd_again_after_any_end(tmp_path):
     """Debian's unit has Restart=on-abnormal, which leaves out an exit with an error."""
-    guide = (ROOT / "docs/howto/own-etcd.md").read_text("utf-8")
+    guide = (ROOT / "docs/howto/external-etcd.md").read_text("utf-8")
     commands = re.search(r"mkdir -p /etc/systemd.*?\.conf\n", guide, re.DOTALL)[0]
     subprocess.run(["sh", "-ec", commands.replace(" /etc/", " etc/")], cwd=tmp_path, check=True)
     unit = ConfigParser()

@@ -1,0 +1,35 @@
+"""Pages and sections that installed releases refer their users to must keep existing."""
+
+import ast
+import re
+
+import pytest
+
+from tests.compat.releases import RELEASES, ROOT, TODAY, released
+from tests.compat.words import PACKAGES
+from tools.markdown import PAGES, anchors
+
+SECTION = r'"([^"]+)" in the (?:manual|docs|documentation)'
+LINK = r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?"
+
+
+def messages(source):
+    """Yield the strings, except docstrings, of the modules that may mention the docs."""
+    for package in PACKAGES:
+        for path in (source.folder / package).rglob("*.py"):
+            code = path.read_text("utf-8")
+            if re.search(r"\b(manual|docs|documentation)\b", code):
+                nodes = list(ast.walk(ast.parse(code)))
+                docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+                for node in nodes:
+                    if isinstance(node, ast.Constant) and node not in docstrings:
+                        yield str(node.value)
+
+
+@pytest.mark.parametrize("commit", [*RELEASES, pytest.param(None, id="current")])
+def test_messages_refer_to_existing_pages_and_sections(commit):
+    text = "\n".join(messages(released(commit) if commit else TODAY))
+    pages = "\n".join(page.read_text("utf-8") for page in PAGES)
+    assert not set(re.findall(SECTION, text)) - set(re.findall(r"(?m)^#+ (.+)$", pages))
+    for page, anchor in re.findall(LINK, text):
+        assert anchor in {"", *anchors(ROOT / page)}, page
