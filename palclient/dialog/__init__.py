@@ -8,9 +8,25 @@ window. License keys and their renewal are in ``palclient.keys``.
 What the dialog does:
 
     loop.py          the loop between an ``Acquisition`` and a view, and what a view must offer
-    states.py        ``Acquisition``: which state follows from a button or a result
+    states.py        ``Acquisition``: connects the parts below, and routes each button to one
+    acquiring.py     checkouts, retries and the queue; which page follows from each outcome
+    server_form.py   the server and access key that the user has entered
+    license_keys.py  entering, deactivating and renewing licenses
+    borrowing.py     borrowing and returning a seat
+    links.py         the shop, support, and the Copy buttons
+    observer.py      the lease, and the latest facts about it and this computer
+    navigation.py    the current page and its messages
+    background.py    the calls that are running on worker threads
     reminder.py      the reminder that appears after ``acquire`` has returned
-    work.py          the calls that block: checkout, activation, reading the user's files
+
+What those parts call, mostly on worker threads:
+
+    request.py       the validated arguments of ``acquire``
+    seat_calls.py    check out, refresh, and save a server that works
+    key_calls.py     install a license; activate, renew and deactivate keys
+    surroundings.py  read the settings and the computer ID
+    details.py       the text of "Copy details"
+    reminder_schedule.py  whether a reminder is due
     server_field.py  read the server that a user has typed, and ask that server about itself
     local_terms.py   what the license file says beyond the running lease; the time of a reminder
     modules.py       the other features of the user's keys, if their licenses end first

@@ -19,6 +19,7 @@ from palclient.client.lease import Lease
 from palclient.dialog import loop
 from palclient.dialog.loop import View
 from palclient.dialog.page import Page
+from palclient.dialog.reminder_schedule import is_module_reminder_due, is_reminder_due
 from palclient.dialog.standing import DAY_S
 from palclient.dialog.states import Acquisition
 from palclient.runtime.background import BackgroundCall
@@ -34,7 +35,7 @@ class Reminder:
     """
 
     def __init__(self, acquisition: Acquisition, new_view: Callable[[], View]) -> None:
-        self._work, self._product = acquisition.work, acquisition.product
+        self._keys, self._product = acquisition.keys, acquisition.product
         self._title, self._new_view = acquisition.title, new_view
         # A user who has just entered a license was shown its end on the page of thanks.
         self._quiet_since = None if acquisition.may_remind else wall_clock.read_clock()
@@ -49,7 +50,7 @@ class Reminder:
 
         Returns None when no reminder can come any more, as after the lease was returned.
         """
-        renewer = self._work.renewer
+        renewer = self._keys.renewer
         lease = renewer.find_lease() if renewer and self._product.remind_days else None
         if renewer is None or lease is None:
             self._close()
@@ -80,9 +81,9 @@ class Reminder:
         activated. If the result is True, the time of the reminder is stored on disk.
         """
         # The end of a server's license is for its administrator to deal with.
-        if lease.is_local and self._work.is_reminder_due(lease, self._product):
+        if lease.is_local and is_reminder_due(self._keys, lease, self._product):
             return True
-        return self._work.is_module_reminder_due(lease, self._product)
+        return is_module_reminder_due(self._keys, lease, self._product)
 
     def _open_if_due(self, is_due: BackgroundCall[bool], lease: Lease) -> None:
         if not is_due.is_done:

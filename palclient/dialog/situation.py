@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from palclient.dialog.page import Action, Field, Page, Row, State
 from palclient.dialog.standing import Standing, tell
-from palclient.dialog.work import Surroundings
+from palclient.dialog.surroundings import Surroundings
 from palclient.errors import CheckoutDenied, ConfigError, LocalLicenseRefused, PalError
 from palclient.events import Waiting
 from palclient.keys.model import KeptKey, Outcome

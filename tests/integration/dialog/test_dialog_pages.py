@@ -21,9 +21,11 @@ from palclient import (
 )
 from palclient.dialog.colors import DARK, LIGHT, choose_colors, find_luminance
 from palclient.dialog.icons import PNG_START, load_logo
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.request import Request
+from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.server_field import read_typed
 from palclient.dialog.states import Action, State
-from palclient.dialog.work import Work
 from palclient.issuing import Feature, issue_license
 from tests.support.dialogs import (  # noqa: F401
     begin,
@@ -177,9 +179,9 @@ def test_a_single_buyer_is_sent_to_the_publisher_for_an_upgrade(begin, local_lic
 
 
 def test_a_slow_start_without_a_server_has_no_word_of_one(begin, trial, monkeypatch):
-    may_go_on, check_out = threading.Event(), Work.check_out
+    may_go_on, check_out = threading.Event(), SeatCalls.check_out
     monkeypatch.setattr(
-        Work, "check_out", lambda *all_: may_go_on.wait(LIMIT_S) and check_out(*all_)
+        SeatCalls, "check_out", lambda *all_: may_go_on.wait(LIMIT_S) and check_out(*all_)
     )
     open_help(dialog := begin("F", SKETCH, **trial), computer_id())
     dialog.press(Action.BACK)
@@ -228,7 +230,9 @@ def test_a_user_follows_the_site_again_unless_a_setting_would_be_lost(
     path.write_bytes((text := f"[License]\r\n{line}\r\n{own}\r\n").encode(encoding))
     server.write_license(F="permanent 1")
     set_site(tmp_path, server.start().servername)
-    Work("F", {}, None).check_out(read_typed(server.servername), 0.0).checkin()
+    SeatCalls(KeyCalls(Request("F", {}), None)).check_out(
+        read_typed(server.servername), 0.0
+    ).checkin()
     after = text.replace("1@127.0.0.1", server.servername)
     if follows:
         after = text.replace("SERVERNAME", ";SERVERNAME")

@@ -34,7 +34,7 @@ def test_no_page_comes_in_the_first_half_second(begin, monkeypatch):
     monkeypatch.setattr(states, "monotonic", lambda: now[0])
     dialog = begin(servers="a;b;c")
     now[0] = 0.49
-    wait_until(lambda: dialog.advance() or dialog._attempt is None, "the error")
+    wait_until(lambda: dialog.advance() or "attempt" not in dialog._calls, "the error")
     assert dialog.advance() is None
     now[0] = 0.5
     assert dialog.advance().server == "@a,@b,@c"
@@ -183,7 +183,7 @@ def test_giving_up_at_any_moment_leaks_no_seat_and_leaves_other_leases(server):
                 for _ in range(moment % 3):
                     server.status()
                 if moment % 10 == 9:
-                    wait_until(lambda: dialog._attempt.is_done, "the grant")
+                    wait_until(lambda: dialog._calls._running["attempt"][0].is_done, "the grant")
                 if moment % 2:
                     dialog.advance()
         with checkout("F", servers=servers, wait=30):
@@ -202,7 +202,7 @@ def test_a_seat_that_arrives_after_cancel_is_returned(server, monkeypatch):
         cancelled.wait(LIMIT_S)
         return leases[0]
 
-    monkeypatch.setattr("palclient.dialog.work.checkout", check_out_slowly)
+    monkeypatch.setattr("palclient.dialog.seat_calls.checkout", check_out_slowly)
     with Acquisition("F", None, {"servers": server.start().servername}) as dialog:
         wait_until(lambda: leases, "the grant")
         dialog.press(Action.CANCEL)

@@ -19,7 +19,7 @@ from palclient import (
     seat,
 )
 from palclient.client.local.first_and_last_use import FirstAndLastUse
-from palclient.dialog import states
+from palclient.dialog import background
 from palclient.dialog.standing import format_end, list_loan_ends
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.issuing import Feature, issue_license
@@ -185,14 +185,14 @@ def test_a_shop_that_hangs_is_asked_once_and_given_up(begin, trial, monkeypatch)
     calls, free = [], threading.Event()
     product = Product("Sketch", activate=lambda *given: calls.append(given) or free.wait(60))
     dialog = begin(checkout("F", **trial), product)
-    now = [states.monotonic()]
-    monkeypatch.setattr(states, "monotonic", lambda: now[0])
+    now = [background.monotonic()]
+    monkeypatch.setattr(background, "monotonic", lambda: now[0])
     dialog.press(Action.ACTIVATE, "key")
     wait_until(lambda: calls, "the call")
     dialog.press(Action.ACTIVATE, "key")
     dialog.press(Action.USE_SERVER)
     assert reach(dialog, State.LEASE, "Asking your supplier").is_busy
-    now[0] += states.ACTIVATION_S
+    now[0] += background.SHOP_TIMEOUT_S
     assert not reach(dialog, State.LEASE, "could not be reached").is_busy
     free.set()
     assert len(calls) == 1

@@ -26,7 +26,12 @@ from palclient import (
     install_license,
 )
 from palclient.client.local.license import read_today
-from palclient.dialog.work import Work
+from palclient.dialog.details import describe
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.reminder_schedule import is_reminder_due
+from palclient.dialog.request import Request
+from palclient.dialog.seat_calls import SeatCalls
+from palclient.dialog.surroundings import look_around
 from palclient.issuing import Feature, issue_license
 from palclient.keys import keyring, renewer
 from palclient.keys.model import Outcome
@@ -95,10 +100,12 @@ class World:
         return Product(name, **(usual | members))
 
     def work(self, feature="F", product=None, **more):
-        return Work(feature, self.local.arguments | more, product or self.product())
+        return SeatCalls(
+            KeyCalls(Request(feature, self.local.arguments | more), product or self.product())
+        )
 
     def activate(self, key=KEY, feature="F", product=None):
-        self.work(feature, product).activate(product or self.product(), key)
+        self.work(feature, product).keys.activate(product or self.product(), key)
         self.calls.clear()
 
     def start(self, feature="F", product=None, **more):
@@ -255,11 +262,11 @@ def test_the_key_is_in_no_license_file_log_or_details(world, caplog, kind):
     world.pass_days(1)
     world.run_once()
     work, lease = world.start()
-    seen = work.look_around(lease)
-    details = work.describe([PalError(KEY.lower())], None, seen, lease)
+    seen = look_around(work.request, work.keys, lease)
+    details = describe(work.keys, [PalError(KEY.lower())], None, seen, lease)
     assert "no luck" in details
     assert "no luck" in caplog.text
-    for text in (details, caplog.text, world.local.path.read_text(), repr(work.kept_key)):
+    for text in (details, caplog.text, world.local.path.read_text(), repr(work.keys.kept_key)):
         assert "9ZPLM" not in text.upper()
 
 
@@ -386,7 +393,7 @@ def test_a_start_waits_for_the_shop_only_in_place_of_a_buyers_trial(world, serve
         world.is_open.clear()
     work, lease = world.start(feature, timeout=0.3 if case == "silent site" else LIMIT_S)
     assert (lease.is_trial, lease.is_local) == (case == "module", case != "seat")
-    assert work.kept_key.outcome is Outcome.ACCEPTED
+    assert work.keys.kept_key.outcome is Outcome.ACCEPTED
     lease.checkin()
 
 
@@ -423,10 +430,10 @@ def test_a_failure_leaves_the_license_and_is_known_at_the_next_start(world, answ
     work, lease = world.start()
     world.settle()
     assert (lease.valid, world.local.path.read_bytes()) == (True, before)
-    assert (len(world.calls), work.kept_key.outcome) == (1, outcome)
+    assert (len(world.calls), work.keys.kept_key.outcome) == (1, outcome)
     world.answer = good
     world.pass_days(1)
-    assert (lease.license_expires, work.kept_key.outcome) == (day(30), Outcome.ACCEPTED)
+    assert (lease.license_expires, work.keys.kept_key.outcome) == (day(30), Outcome.ACCEPTED)
 
 
 def test_only_the_first_attempt_and_try_again_call_the_shop_without_a_license(world):
@@ -453,7 +460,7 @@ def test_the_wait_for_the_shop_ends_and_a_late_answer_is_installed(world, monkey
     world.is_open.clear()
     with pytest.raises(PalError, match="has ended"):
         (work := world.work()).check_out(None, 0.0)
-    assert work.kept_key.outcome is Outcome.UNREACHABLE
+    assert work.keys.kept_key.outcome is Outcome.UNREACHABLE
     world.settle()
     assert world.run_once() == day(30)
 
@@ -558,13 +565,15 @@ SLOW_SHOP = """
 import json, sys, threading
 from palclient import Product
 from palclient.client import wall_clock
-from palclient.dialog.work import Work
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.request import Request
+from palclient.dialog.seat_calls import SeatCalls
 
 clock, is_called = wall_clock.read_clock, threading.Event()
 wall_clock.read_clock = lambda: clock() + 2 * 86_400
 hang = lambda *_: (is_called.set(), threading.Event().wait())
 product = Product("Sketch", renews=True, activate=hang)
-with Work("F", json.loads(sys.argv[1]), product).check_out(None, 0.0):
+with SeatCalls(KeyCalls(Request("F", json.loads(sys.argv[1])), product)).check_out(None, 0.0):
     is_called.wait()
 print("ended")
 """
@@ -580,7 +589,7 @@ def test_a_program_exits_while_the_shop_is_slow_and_the_next_day_knows(world):
     world.is_open.clear()
     work, _ = world.start()
     wait_until(lambda: world.calls, "the call")
-    assert work.kept_key.outcome is Outcome.UNREACHABLE
+    assert work.keys.kept_key.outcome is Outcome.UNREACHABLE
 
 
 # ------------------------------------------------------------------------------------- the reminder
@@ -592,7 +601,7 @@ def test_a_slow_shop_neither_delays_a_start_nor_causes_a_reminder(world):
     world.is_open.clear()
     work, lease = world.start()
     wait_until(lambda: world.calls, "the call")
-    assert not work.is_reminder_due(lease, world.product())
+    assert not is_reminder_due(work.keys, lease, world.product())
 
 
 def test_a_key_that_gives_no_more_days_is_reminded_of_when_the_answer_arrives(world):
@@ -603,9 +612,9 @@ def test_a_key_that_gives_no_more_days_is_reminded_of_when_the_answer_arrives(wo
     world.is_open.clear()
     work, lease = world.start()
     wait_until(lambda: world.calls, "the call")
-    assert not work.is_reminder_due(lease, world.product())
+    assert not is_reminder_due(work.keys, lease, world.product())
     world.settle()
-    assert work.is_reminder_due(lease, world.product())
+    assert is_reminder_due(work.keys, lease, world.product())
 
 
 # --------------------------------------------------------------------------------- the deactivation
@@ -620,9 +629,9 @@ def test_a_deactivation_removes_the_key_and_only_its_lines(world, key_files):
     world.activate()
     work, lease = world.start()
     world.settle()
-    work.deactivate(lease)
+    work.keys.deactivate(lease)
     assert world.deactivations == [(KEY, computer_id())]
-    assert (world.local.path.read_text(), key_files(), work.kept_key) == (before, [], None)
+    assert (world.local.path.read_text(), key_files(), work.keys.kept_key) == (before, [], None)
     assert lease.license_expires == day(5)
 
 
@@ -642,7 +651,7 @@ def test_a_deactivated_lease_goes_to_its_next_source(world, server, tmp_path, so
     world.activate()
     work, lease = world.start()
     world.settle()
-    work.deactivate(lease)
+    work.keys.deactivate(lease)
     found = "none" if not lease.valid else "trial" if lease.is_trial else "server"
     assert (found, lease.is_local) == (source.replace("link", "none"), source != "server")
     assert not os.path.lexists(world.local.path)
@@ -666,7 +675,7 @@ def test_a_deactivation_that_fails_removes_nothing(world, error, told):
     work, lease = world.start()
     world.settle()
     with pytest.raises(told):
-        work.deactivate(lease)
+        work.keys.deactivate(lease)
     world.pass_days(1)
     assert lease.license_expires == day(30)
 
@@ -680,7 +689,7 @@ def test_a_renewal_that_is_answered_after_the_deactivation_is_dropped(
     world.is_open.clear()
     work, lease = world.start()
     wait_until(lambda: world.calls, "the call")
-    work.deactivate(lease)
+    work.keys.deactivate(lease)
     world.settle()
     assert (lease.valid, world.local.path.exists(), key_files()) == (False, False, [])
 
@@ -707,5 +716,5 @@ def test_no_renewal_reaches_the_shop_after_the_deactivation(world, monkeypatch):
     usual_wait, own_thread = keyring.wait_until, threading.current_thread()
     monkeypatch.setattr(keyring, "wait_until", wait)
     world.on_deactivation = lambda: world.pass_days(0)
-    work.deactivate(lease)
+    work.keys.deactivate(lease)
     assert (len(world.calls), lease.valid) == (1, False)

@@ -75,7 +75,7 @@ class Subscriber:
     def works(self, dialog):
         """Yield the lease once the renewal of the start is over."""
         with finish(dialog) as lease:
-            wait_until(lambda: dialog._work.renewer._check.is_done, "the renewal")
+            wait_until(lambda: dialog.keys.renewer._check.is_done, "the renewal")
             yield lease
 
     def notices_nothing(self, after_days=0, version="1.0"):

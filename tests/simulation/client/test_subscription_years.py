@@ -183,7 +183,7 @@ class History:
         next_change = min((at for at in changes if at > now), default=inf)
         if not any(at <= now < at + CLOSE_LOOK for at in changes):
             return next_change
-        rings = [each.dialog.work._keyring for each in self.computer.programs]
+        rings = [each.dialog.keys.keyring for each in self.computer.programs]
         if not rings:
             keys = tuple(map(bytes.fromhex, self.computer.local.publisher_keys))
             rings = [ring := Keyring(self.computer.product, str(self.computer.local.path), keys)]
@@ -209,7 +209,7 @@ class History:
                 self.unpaid = [(a, min(b, now + 200) if a <= now else b) for a, b in self.unpaid]
                 program.press(Action.RENEW)
                 self.seen["pressed"] += 1
-                if program.window is None and program.dialog._lease is None:
+                if program.window is None and program.dialog._observer.lease is None:
                     continue
                 program.press(Action.CLOSE)
             program.dismiss()

@@ -11,7 +11,7 @@ import pytest
 
 from palclient import Product, activate_license, renew_license
 from palclient.client import wall_clock
-from palclient.dialog import desktop, reminder, states
+from palclient.dialog import background, desktop, reminder
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.keys import functions, keyring, renewer
 
@@ -136,7 +136,7 @@ class Computer:
         self.calls, self.reminders, self.programs, self.opened = [], [], [], []
         self._ticks, self._checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
-        for module in (states, reminder, keyring, functions):
+        for module in (background, reminder, keyring, functions):
             monkeypatch.setattr(module, "BackgroundCall", Call)
         # A check of the keys runs only after ``acquire`` has returned, as with a slow shop.
         monkeypatch.setattr(renewer, "BackgroundCall", lambda call: Call(call, queue=self._checks))

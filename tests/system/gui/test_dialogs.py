@@ -208,9 +208,9 @@ def test_the_details_outlast_the_program(start):
 
 LATE_ID = """
 import threading
-from palclient.dialog.work import Work
-may_look, look_around = threading.Event(), Work.look_around
-Work.look_around = lambda *given: may_look.wait() and look_around(*given)
+from palclient.dialog import observer
+may_look, look_around = threading.Event(), observer.look_around
+observer.look_around = lambda *given: may_look.wait() and look_around(*given)
 """
 
 

@@ -4,8 +4,10 @@
 import pytest
 
 from palclient import install_license
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.reminder_schedule import is_module_reminder_due
+from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.states import Action, State
-from palclient.dialog.work import Work
 from palclient.keys.renewer import Renewer
 from tests.support.dialogs import environ, set_site  # noqa: F401
 from tests.support.virtual.subscriber_window import UNPAID, day, facts, read_window
@@ -51,7 +53,7 @@ def test_the_reminder_waits_for_the_shop(computer, paid):
     computer.shop = paid
     computer.move_clock(26 * DAY)
     program = computer.start(settles=False)
-    assert not program.dialog.work.is_module_reminder_due(program.lease, computer.product)
+    assert not is_module_reminder_due(program.dialog.keys, program.lease, computer.product)
     computer.settle()
     assert computer.reminders == []
 
@@ -61,7 +63,7 @@ def test_a_renewal_during_that_wait_makes_the_reminder_needless(computer, paid, 
     computer.move_clock(26 * DAY)
     program = computer.start(settles=False)
     monkeypatch.setattr(Renewer, "holds_back_reminder", lambda _: computer.run_checks())
-    assert not program.dialog.work.is_module_reminder_due(program.lease, computer.product)
+    assert not is_module_reminder_due(program.dialog.keys, program.lease, computer.product)
 
 
 @pytest.mark.usefixtures("paid")
@@ -105,7 +107,7 @@ def test_try_again_makes_one_call_for_a_key_with_two_modules(computer, days):
 
 def test_the_page_tells_of_the_key_of_the_module(computer, tmp_path, monkeypatch):
     set_site(tmp_path, "1@127.0.0.1")
-    monkeypatch.setattr(Work, "ask_site", lambda _: True)
+    monkeypatch.setattr(SeatCalls, "ask_site", lambda _: True)
     sell(computer, "PROGRAM", F=None)
     sell(computer, "MODULE", G=30)
     computer.fail(UNPAID)
@@ -202,7 +204,7 @@ def test_a_renewed_module_does_not_take_the_page_from_a_user_who_types(computer,
 def test_an_open_window_does_not_read_the_keys_at_each_step(computer, monkeypatch):
     computer.move_clock(26 * DAY)
     program, reads = computer.start(), []
-    monkeypatch.setattr(Work, "find_modules", lambda *_: reads.append(1) or ())
+    monkeypatch.setattr(KeyCalls, "find_modules", lambda *_: reads.append(1) or ())
     computer.move_clock(5)
     program.step()
     assert reads == [1]

@@ -22,8 +22,8 @@ from palclient import (
 )
 from palclient.dialog import loop
 from palclient.dialog.local_terms import claim_reminder
+from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.states import Action, State
-from palclient.dialog.work import Work
 from palclient.keys import functions, renewer
 from palclient.keys.kept_keys import read_keys
 from palclient.keys.keyring import Keyring
@@ -164,7 +164,7 @@ def test_the_page_of_the_purchase_gives_way_to_the_new_license(user):
         user.shop = paid
         user.move_clock(MINUTE)
         advance(window)
-        window._watch_at = 0.0
+        window._observer._watch_at = 0.0
         assert "renews by itself" in advance(window).text
 
 
@@ -441,7 +441,7 @@ def test_a_subscriber_who_is_back_on_the_trial_is_not_told_to_buy(user):
 
 def test_a_subscriber_whose_site_has_seats_is_not_sent_to_pay(user, tmp_path, monkeypatch):
     set_site(tmp_path, "1@127.0.0.1")
-    monkeypatch.setattr(Work, "ask_site", lambda _: True)
+    monkeypatch.setattr(SeatCalls, "ask_site", lambda _: True)
     user.fail(UNPAID)
     user.move_clock(DAY)
     page = read_window(user)

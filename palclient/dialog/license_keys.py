@@ -1,0 +1,227 @@
+"""The dialog's handling of license files and keys: entry, deactivation and renewal."""
+
+from __future__ import annotations
+
+from datetime import date
+from functools import partial
+from pathlib import Path
+
+from palclient.client import wall_clock
+from palclient.dialog.acquiring import Acquirer
+from palclient.dialog.background import Calls, Task
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.local_terms import Gain
+from palclient.dialog.modules import Module
+from palclient.dialog.navigation import Navigation
+from palclient.dialog.observer import Observer
+from palclient.dialog.page import Action, State
+from palclient.dialog.seat_calls import SeatCalls
+from palclient.dialog.standing import (
+    read_standing,
+    tell_deactivation,
+)
+from palclient.errors import (
+    PalError,
+)
+from palclient.keys.shop import NO_KEY, tidy
+from palclient.product import Product
+from palclient.translation import translate
+
+# How often an open window reads what the renewal in the background has stored with the keys.
+KEYS_S = 2.0
+# To hide a shorter key in the details would also hide parts of ordinary words.
+SECRET_CHARACTERS = 5
+
+
+class LicenseEntry:
+    """Installs and deactivates licenses at the user's request.
+
+    Attributes:
+        damage: A text that names the damaged lines of the last license that was entered.
+        is_deactivated: Whether the user has just removed the license from this computer.
+    """
+
+    def __init__(
+        self,
+        *,
+        seats: SeatCalls,
+        product: Product,
+        task: Task,
+        navigation: Navigation,
+        observer: Observer,
+        acquirer: Acquirer,
+    ) -> None:
+        self._seats = seats
+        self._product = product
+        self._task = task
+        self._navigation = navigation
+        self._observer = observer
+        self._acquirer = acquirer
+        self._keys = seats.keys
+        self.damage = ""
+        self.is_deactivated = False
+
+    def submit(self, action: Action, text: str) -> None:
+        """Install the chosen file or the pasted license, or activate the key, given as ``text``."""
+        checking, install = translate("Checking the license"), self._keys.install_license
+        if action is Action.CHOOSE_FILE:
+            if text:
+                self._task.start(checking, partial(install, Path(text)), self._use_installed)
+        elif action is Action.PASTE:
+            if "SIGN" in text.upper():
+                self._task.start(checking, partial(install, text), self._use_installed)
+            else:
+                self._navigation.problem = translate(
+                    "The clipboard has no license. Copy the whole text of your license first."
+                )
+        elif key := tidy(text):
+            if len(key) >= SECRET_CHARACTERS:
+                self._keys.secrets.append(key)
+            activate = partial(self._keys.activate, self._product, key)
+            self._task.ask_shop(activate, partial(self._use_installed, is_activation=True))
+        else:
+            self._navigation.problem = translate(NO_KEY)
+
+    def deactivate(self) -> None:
+        """Ask the shop to release this computer's activation."""
+        deactivate = partial(self._keys.deactivate, self._observer.lease)
+        self._task.ask_shop(deactivate, self._confirm_deactivation)
+
+    def note_lease_change(self) -> None:
+        """Stop reporting a deactivation, since the lease has changed again."""
+        self.is_deactivated = False
+
+    def _use_installed(self, gain: Gain, *, is_activation: bool = False) -> None:
+        self.is_deactivated = False
+        self.damage = gain.damage
+        self._acquirer.note_installed(gain)
+        if (lease := self._observer.lease) is None:
+            return
+        old = self._observer.standing
+
+        def refresh() -> PalError | None:
+            try:
+                self._seats.refresh(lease, None, 0.0)
+            except PalError as error:
+                return error
+            return None
+
+        def confirm(error: PalError | None) -> None:
+            new = read_standing(lease, self._product.name)
+            is_same = old is not None and (old.kind, old.last_day) == (new.kind, new.last_day)
+            if is_same and gain.first_day is None and not (is_activation or gain.damage):
+                self._acquirer.show_lease()
+                self._navigation.notice = translate(
+                    "You already have this license or a better one."
+                )
+            else:
+                self._acquirer.thank(gain)
+            # The license is installed also if the lease cannot move to it yet.
+            if error is not None:
+                self._task.fail(error)
+
+        self._task.start(translate("Checking the license"), refresh, confirm)
+
+    def _confirm_deactivation(self, _: None) -> None:
+        self._acquirer.show_lease()
+        self.is_deactivated = True
+        self._navigation.notice = tell_deactivation(self._product.name)
+
+
+class KeyRenewal:
+    """Renews the stored license keys while the dialog is open.
+
+    Attributes:
+        kept_key: The stored license key that the page is about.
+        key_ends_at: When that key's license expires, in seconds since 1970; 0 without one.
+    """
+
+    def __init__(
+        self,
+        *,
+        keys: KeyCalls,
+        calls: Calls,
+        task: Task,
+        navigation: Navigation,
+        observer: Observer,
+        acquirer: Acquirer,
+    ) -> None:
+        self._keys = keys
+        self._calls = calls
+        self._task = task
+        self._navigation = navigation
+        self._observer = observer
+        self._acquirer = acquirer
+        self._checked_at = self._read_at = wall_clock.read_clock()
+        # The license's last day, as of the last renewal.
+        self._renewed_until: date | None = None
+        self._has_opened_shop = False
+        self.kept_key = keys.kept_key
+        self.key_ends_at = 0.0
+
+    def advance(self) -> None:
+        """Start to renew or reread the keys when that is due."""
+        if not self._task.is_running:
+            self._renew_if_due()
+            self._read_keys_if_due()
+
+    def update_key(self) -> None:
+        """Bring ``kept_key`` and ``key_ends_at`` up to date for the next page."""
+        # An activation stores its key before it finishes, and the page would change under its task.
+        if not self._task.status:
+            self.kept_key = self._keys.kept_key
+            self.key_ends_at = self._keys.key_ends_at
+
+    def expect_payment(self) -> None:
+        """Renew more often for a while, because the user has opened the shop."""
+        self._has_opened_shop = True
+        self._calls.start("purchase", partial(self._keys.note_purchase, wall_clock.read_clock()))
+
+    def _renew_if_due(self) -> None:
+        """Start to renew the stored license keys at the shop, if it is time for that.
+
+        This is done only while the dialog has no lease, or after the user has opened the shop's
+        page, where they may be paying.
+        """
+        is_waiting = self._observer.lease is None or self._has_opened_shop
+        is_busy = "purchase" in self._calls or "renewal" in self._calls
+        if is_waiting and not is_busy and self._keys.is_check_due(self._checked_at):
+            self._checked_at = wall_clock.read_clock()
+            self._calls.start(
+                "renewal", partial(self._keys.renew_due, self._observer.lease), self._take_renewal
+            )
+
+    def _take_renewal(self, last_day: date | None) -> None:
+        """Try the checkout again if the renewal of a license key has brought a new license.
+
+        ``last_day`` is the last day of the bought license after the renewal. Nothing happens if the
+        dialog already has a lease, or while the user is entering a server or a license.
+        """
+        is_typing = self._navigation.state in (State.SERVER, State.OWN_LICENSE) or bool(
+            self._task.status
+        )
+        if self._observer.lease is not None or is_typing:
+            return
+        if last_day not in (None, self._renewed_until):
+            self._acquirer.start()
+        self._renewed_until = last_day
+
+    def _read_keys_if_due(self) -> None:
+        """Read the stored license keys from disk again, every few seconds and on another thread.
+
+        A renewal in the background stores its outcome with each license key. Reading them again
+        lets the open window show that outcome.
+        """
+        now = wall_clock.read_clock()
+        is_idle = "keys" not in self._calls
+        is_shown = self._observer.standing is not None and self.kept_key is not None
+        if is_shown and is_idle and abs(now - self._read_at) >= KEYS_S:
+            self._read_at = now
+            self._calls.start(
+                "keys", partial(self._keys.find_modules, self._observer.lease), self._take_modules
+            )
+
+    def _take_modules(self, modules: tuple[Module, ...]) -> None:
+        # An add-on that no longer needs a warning has been paid for, so the purchase is complete.
+        if self._observer.update_modules(modules) and self._navigation.state is State.PURCHASE:
+            self._acquirer.show_lease()

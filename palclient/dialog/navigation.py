@@ -1,0 +1,57 @@
+"""The license dialog's current page, and the messages on it."""
+
+from __future__ import annotations
+
+from palclient.dialog.page import State
+
+
+class Navigation:
+    """Tracks which page is shown. All parts of one dialog share this object.
+
+    Attributes:
+        turn: A counter. When it changes, the view resets its input field and the keyboard focus.
+        notice: The result of the user's last action, such as "The ID is copied."
+        problem: What is wrong with the user's last input.
+        shows_help: Whether the help page covers the page of ``state``.
+        covered_field: The turn and the typed text of the covered page, which "Back" restores.
+        is_done: Whether the dialog has finished.
+    """
+
+    def __init__(self) -> None:
+        self.state = State.CONNECTING
+        self.turn = 0
+        self.notice = ""
+        self.problem = ""
+        self.can_go_back = False
+        self.shows_help = False
+        self.covered_field = (-1, "")
+        self.is_done = False
+        self._has_lease_page = False
+
+    def enter(self, state: State, *, can_go_back: bool = False) -> None:
+        """Show the page of ``state``. After the lease's page, other pages always offer "Back"."""
+        if state is not self.state:
+            self.state = state
+            self.notice = ""
+            self.reset_input()
+        self._has_lease_page |= state is State.LEASE
+        is_side_page = self._has_lease_page and state not in (State.LEASE, State.THANKS)
+        self.can_go_back = can_go_back or is_side_page
+
+    def reset_input(self) -> None:
+        """Make the view refill its input field and reset the keyboard focus."""
+        self.turn += 1
+
+    def clear_messages(self) -> None:
+        """Remove the notice and the problem."""
+        self.notice = self.problem = ""
+
+    def open_help(self, typed_text: str) -> None:
+        """Cover the current page, whose input field contains ``typed_text``."""
+        if not self.shows_help:
+            self.shows_help = True
+            self.covered_field = (self.turn, typed_text)
+
+    def close_help(self) -> None:
+        """Uncover the current page."""
+        self.shows_help = False

@@ -1,0 +1,100 @@
+"""Keep the dialog's snapshots of the lease and of this computer up to date."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from palclient.client.lease import Lease
+from palclient.dialog.background import NEVER, Calls
+from palclient.dialog.modules import Module
+from palclient.dialog.seat_calls import SeatCalls
+from palclient.dialog.standing import (
+    Standing,
+    read_standing,
+)
+from palclient.dialog.surroundings import Surroundings, look_around
+from palclient.platforms.clock import monotonic
+from palclient.values import replace
+
+WATCH_S = 0.25
+
+
+class Observer:
+    """Holds the dialog's lease, and the facts that the pages show about it.
+
+    Attributes:
+        standing: A snapshot of the lease; None until the dialog shows the lease.
+        site_has_feature: Whether the servers have the feature; None if they have not responded.
+        is_lease_described: Whether the facts for the lease's page have been read.
+    """
+
+    def __init__(
+        self, seats: SeatCalls, calls: Calls, product_name: str, lease: Lease | None
+    ) -> None:
+        self._seats = seats
+        self._calls = calls
+        self._product_name = product_name
+        self._look_at = self._watch_at = NEVER
+        self.lease = lease
+        self.standing: Standing | None = None
+        self.seen = Surroundings()
+        self.site_has_feature: bool | None = None
+        self.is_lease_described = False
+
+    def schedule_look(self, delay_s: float = 0.0) -> None:
+        """Have `advance` read the surroundings after this delay."""
+        self._look_at = monotonic() + delay_s
+
+    def advance(self) -> None:
+        """Start to read the surroundings, if that is due."""
+        if monotonic() >= self._look_at:
+            self._look_at = NEVER
+            look = partial(look_around, self._seats.request, self._seats.keys, self.lease)
+            self._calls.start("look", look, self._take_look)
+
+    def read_lease(self) -> Standing:
+        """Take a new snapshot of the lease, and return it."""
+        assert self.lease is not None
+        self.standing = read_standing(self.lease, self._product_name)
+        self._watch_at = monotonic() + WATCH_S
+        return self.standing
+
+    def detect_change(self) -> Standing | None:
+        """Return the previous snapshot if the lease has changed, as by losing its seat."""
+        if (old := self.standing) is None or monotonic() < self._watch_at:
+            return None
+        new = self.read_lease()
+        if (old.kind, old.last_day) == (new.kind, new.last_day):
+            return None
+        self.schedule_look()
+        return old
+
+    def note_full_pool(self) -> None:
+        """Record that the servers have the feature, which a full pool proves."""
+        self._calls.cancel("site")
+        self.site_has_feature = True
+
+    def update_modules(self, modules: tuple[Module, ...]) -> bool:
+        """Store the add-ons that need a warning; return whether one no longer needs it."""
+        before = {each.feature for each in self.seen.modules}
+        self.seen = replace(self.seen, modules=modules)
+        return bool(before - {each.feature for each in modules})
+
+    def stop(self) -> None:
+        """Cancel the query to the servers."""
+        self._calls.cancel("site")
+
+    def _take_look(self, seen: Surroundings) -> None:
+        self.seen = seen
+        if self.standing is None:
+            return
+        self.is_lease_described = True
+        if seen.lease_servers or self.site_has_feature:
+            self.site_has_feature = True
+        elif seen.has_no_server:
+            self.site_has_feature = False
+        else:
+            self.site_has_feature = None
+            self._calls.start(
+                "site", self._seats.ask_site, partial(setattr, self, "site_has_feature")
+            )

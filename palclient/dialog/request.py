@@ -1,0 +1,90 @@
+"""The checkout arguments of one license dialog."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any
+
+from palclient._api import checkout
+from palclient.client.arguments import (
+    Defaults,
+    check_arguments,
+    check_keys,
+    check_license_file,
+    check_listener,
+    describe_process,
+)
+from palclient.client.lease import Lease
+from palclient.config import Config, TypedServers, check_search, find_servername
+from palclient.core.retry import RetryPolicy
+from palclient.dialog.local_terms import (
+    LocalTerms,
+    read_terms,
+)
+from palclient.errors import (
+    ConfigError,
+)
+from palclient.formats.access_key import parse_access_key
+from palclient.models import ServerName
+
+# The arguments of ``checkout`` that find its servers, and those that make its request.
+SEARCH_ARGUMENTS = ("servers", "ini", "app", "ini_names")
+_OF_REQUEST = ("feature", "version", "count", "timeout", "wait", "reacquire", "offline", "ttl")
+
+
+class Request:
+    """The validated arguments of one ``acquire``.
+
+    The constructor does not block. It raises TypeError and ConfigError for wrong arguments, which
+    are mistakes of the programmer and so are not shown to the user.
+    """
+
+    def __init__(self, feature: str, arguments: Mapping[str, Any]) -> None:
+        given = {"offline": "prefer", "wait": None, **arguments}
+        bound = inspect.signature(checkout).bind(feature, **given)
+        bound.apply_defaults()
+        self.arguments = every = bound.arguments
+        self.holder = describe_process()
+        defaults = Defaults(timeout_s=0.0, retry=RetryPolicy(), holder=None, reacquire="auto")
+        checked = check_arguments(defaults, self.holder, **{key: every[key] for key in _OF_REQUEST})
+        self.publisher_keys = check_keys(every["publisher_keys"])
+        parse_access_key(every["access_key"])
+        check_listener(every["on_event"])
+        self.app, self.ini_names = check_search(every["app"], every["ini_names"])
+        # Each attempt reads them again, which an iterator would not allow.
+        every.update(
+            publisher_keys=[key.hex() for key in self.publisher_keys], ini_names=self.ini_names
+        )
+        if not isinstance(every["servers"], str | ServerName | None):
+            raise ConfigError(f"servers must be a str, not {type(every['servers']).__name__}.")
+        self.feature = feature
+        self.version: str = every["version"]
+        self.wait_s = checked.limits.wait_s
+        self.license_file = check_license_file(every["license_file"], self.publisher_keys)
+        check_license_file(every["trial_file"], self.publisher_keys, "trial_file")
+
+    @property
+    def is_searched(self) -> bool:
+        """Whether the settings come from the default search, which includes the user's file."""
+        return self.arguments["servers"] is None and self.arguments["ini"] is None
+
+    def with_servers(self, typed: TypedServers | None) -> dict[str, Any]:
+        """Return the arguments for ``checkout``, with the ``typed`` servers if there are any."""
+        if typed is None:
+            return dict(self.arguments)
+        # As an argument, too: shared clients are told apart by that.
+        key = typed.access_key or self.arguments["access_key"]
+        return self.arguments | {"servers": typed, "access_key": key}
+
+    def find_config(self, typed: TypedServers | None = None) -> Config:
+        """Read the settings that a checkout would use. Blocks, and raises ConfigError."""
+        every = self.with_servers(typed)
+        return find_servername(**{key: every[key] for key in SEARCH_ARGUMENTS})
+
+    def read_terms(self, lease: Lease | None) -> LocalTerms | None:
+        """Read the terms of a local ``lease`` from the license file. Blocks."""
+        if lease is None or not lease.is_local or self.license_file is None:
+            return None
+        version, last_day = self.version, lease.license_expires
+        return read_terms(self.license_file, self.feature, version, self.publisher_keys, last_day)

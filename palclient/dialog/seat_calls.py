@@ -1,0 +1,150 @@
+"""The license dialog's blocking calls to the license servers."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
+from functools import partial
+
+from palclient._api import checkout
+from palclient.client.client import default_client
+from palclient.client.lease import Lease
+from palclient.config import TypedServers
+from palclient.dialog import running
+from palclient.dialog.key_calls import KeyCalls
+from palclient.dialog.request import SEARCH_ARGUMENTS
+from palclient.dialog.server_field import Finding, examine
+from palclient.errors import (
+    CheckoutDenied,
+    ConfigError,
+    PalError,
+    SeatsTaken,
+)
+from palclient.events import Event, Waiting
+from palclient.licenses.versions import version_key
+from palclient.models import FeatureUsage, SeatHolder
+from palclient.values import replace
+
+_OF_CLIENT = (*SEARCH_ARGUMENTS, "publisher_keys", "access_key", "license_file", "trial_file")
+
+
+class SeatCalls:
+    """Checks out, refreshes and queries the servers. The dialog calls it on worker threads."""
+
+    def __init__(self, keys: KeyCalls) -> None:
+        self.request = keys.request
+        self.keys = keys
+        # The latest place in the queue, from the event thread.
+        self.places: deque[Waiting] = deque(maxlen=1)
+        # Why the typed server, which works, was not saved.
+        self.save_error: ConfigError | None = None
+        self._is_first_attempt = True
+        self._is_repeated = False
+
+    def examine(self, typed: TypedServers) -> Finding:
+        """Ask the servers that the user has typed about TLS and their triad. Raises ConfigError."""
+        typed = replace(typed, is_alone=self.request.arguments["servers"] is not None)
+        return examine(typed, self.request.find_config)
+
+    def check_out(self, typed: TypedServers | None, wait_s: float) -> Lease:
+        """Check out, from the servers that the user has ``typed`` or else the configured servers.
+
+        ``wait_s`` is how long to wait in the queue. The typed servers are saved in the user's INI
+        file if they grant a seat. They are also saved after a denial, unless its reason is that
+        they do not know the feature.
+        """
+        own = {"wait": wait_s, "on_event": self._hear}
+        self.save_error = None
+        attempt = partial(checkout, **(self.request.with_servers(typed) | own))
+        tries_key = self._is_first_attempt or self._is_repeated
+        self._is_first_attempt = self._is_repeated = False
+        try:
+            lease = self.keys.start_with_key(attempt) if tries_key else attempt()
+        except CheckoutDenied as error:
+            # A server that does not know the feature is probably that of another product.
+            if error.reason == "unauthorized" and typed is not None:
+                self._save(replace(typed, access_key=None))
+            elif error.reason != "feature-unknown":
+                self._save(typed)
+            raise
+        if not lease.is_borrowed and not lease.is_local:
+            self._save(typed)
+        self.keys.start_renewer(lease)
+        return lease
+
+    def refresh(self, lease: Lease, typed: TypedServers | None, wait_s: float) -> Lease:
+        """Let a running lease choose its license again, and return the lease. Raises PalError.
+
+        ``typed`` has the servers that the user has typed, if any. Then only those servers are asked
+        for a seat. They are saved in the user's settings if they grant it or their pool is full.
+        ``wait_s`` is how long to wait in the queue.
+        """
+        self.save_error = None
+        attempt = partial(running.refresh, lease, typed, wait_s, self.places.append)
+        tries_key, self._is_repeated = self._is_repeated, False
+        try:
+            if tries_key and not (
+                lease.is_local or (lease.valid and self.keys.find_modules(lease))
+            ):
+                self.keys.try_with_key(attempt)
+            else:
+                # A license or module in its last days needs the shop, although the attempt works.
+                if tries_key:
+                    self.keys.ask_shop(lease)
+                attempt()
+        except SeatsTaken:
+            # After any other denial the next start would lack the license that works today.
+            self._save(typed)
+            raise
+        self._save(typed)
+        return lease
+
+    def repeat_with_key(self) -> None:
+        """Make the next `check_out` or `refresh` also try to renew the stored license keys.
+
+        The dialog calls this when the user presses "Try again".
+        """
+        self._is_repeated = True
+
+    def list_holders(self, typed: TypedServers | None) -> tuple[SeatHolder, ...]:
+        """Return who has seats of the feature, the earliest first. Raises PalError."""
+        pools = self._list_pools(typed)
+        holders = [each for pool in pools for each in (*pool.holders, *pool.lingering)]
+        return tuple(sorted(holders, key=lambda each: each.since))
+
+    def ask_site(self) -> bool | None:
+        """Return whether the configured servers have the feature; None if they do not answer."""
+        try:
+            pools = self._list_pools(None)
+        except PalError:
+            return None
+        wanted = version_key(self.request.version)
+        return any(not pool.version or version_key(pool.version) >= wanted for pool in pools)
+
+    def _list_pools(self, typed: TypedServers | None) -> list[FeatureUsage]:
+        every = self.request.with_servers(typed)
+        client = default_client(**{key: every[key] for key in _OF_CLIENT})
+        return [pool for pool in client.usage() if pool.feature == self.request.feature]
+
+    def _save(self, typed: TypedServers | None) -> None:
+        if typed is None or not self.request.is_searched:
+            return
+        from palclient.user_settings import follow_site, save_typed
+
+        # Saving the server in force, or the site's, would hide the administrator's next change.
+        with suppress(ConfigError):
+            if typed == TypedServers(servername=self.request.find_config().servername):
+                return
+            if follow_site(typed, self.request.app, self.request.ini_names):
+                return
+        try:
+            save_typed(typed, self.request.app, self.request.ini_names)
+        except ConfigError as error:
+            # If another setting wins over the user's file, the form has said so already.
+            self.save_error = None if error.reason == "outranked" else error
+
+    def _hear(self, event: Event) -> None:
+        if isinstance(event, Waiting):
+            self.places.append(event)
+        if (listener := self.request.arguments["on_event"]) is not None:
+            listener(event)
