@@ -160,7 +160,7 @@ def test_monitoring(server, capsys):
     }
     text = server.ask("GET", "/metrics").body
     assert "zelda" not in text
-    page = (ROOT / "docs" / "reference" / "palserver.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference" / "monitoring.md").read_text("utf-8")
     assert all(f"`{name}`" in page for name in re.findall(r"TYPE (palserver_\w+)", text))
     assert server.ask("GET", "/v1/usage", headers={"Host": "lic.example"}).status == 200
     assert cli.main(["status", "--lmstat", "--servers", server.servername]) == 0

@@ -31,10 +31,11 @@ from tests.support.processes import LIMIT_S, STEADY_S, own_temporary_folder
 from tests.support.systems import IS_WINDOWS
 from tools.markdown import PAGES, ROOT, Block, anchors, blocks, links, run_blocks
 
-API, TOOLS, FAKE, CLI = (
-    (ROOT / "docs" / "reference" / name).read_text(encoding="utf-8")
-    for name in ("api.md", "tools-api.md", "fake-triad.md", "cli.md")
+CORE, DIALOG, KEYS, TOOLS, FAKE, CLI, REDIRECT = (
+    (ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8")
+    for name in ("api", "dialog", "license-keys", "tools-api", "fake-triad", "cli", "redirect")
 )
+API = CORE + DIALOG + KEYS
 RUN_LIMIT_S = 120.0
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
 SHIPPED = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
@@ -206,6 +207,7 @@ def test_the_documented_commands_exist(capsys: pytest.CaptureFixture[str]) -> No
     common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI, flags=re.MULTILINE)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
     assert set(sections) == set(re.findall(r"^\| \[`([a-z]+)`\]", common, re.MULTILINE)) == commands
+    sections["redirect"] += REDIRECT
     for command, section in sections.items():
         offered = offered_options(capsys, command)
         assert offered <= set(re.findall(r"--[a-z-]+", common + section)), command

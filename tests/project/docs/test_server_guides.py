@@ -80,9 +80,10 @@ def test_run_a_license_server(reader):
     "command", ["init", "run", "reread", "remove", "report", "events", "password", "service"]
 )
 def test_the_reference_has_each_flag(command, capsys):
-    """Those for etcd are on the page of three servers."""
-    page = (ROOT / "docs" / "reference" / "palserver.md").read_text("utf-8")
+    """The etcd flags have a separate page."""
+    names = ("palserver.md", "server-etcd.md")
+    page = "".join((ROOT / "docs" / "reference" / name).read_text("utf-8") for name in names)
     with pytest.raises(SystemExit):
         cli.main([command, "--help"])
-    flags = set(re.findall(r"--(?!help|etcd)[a-z][a-z-]+", capsys.readouterr().out))
+    flags = set(re.findall(r"--(?!help)[a-z][a-z-]+", capsys.readouterr().out))
     assert flags <= set(re.findall(r"--[a-z-]+", page))
