@@ -304,8 +304,8 @@ def codes_of(table: nodes.table) -> list[str]:
     """Return the error numbers in a table, and the classes or exit codes that its rows are for."""
     rows = [[cell.astext() for cell in row.children] for row in table.findall(nodes.row)]
     codes = {text for row in rows for text in row if re.fullmatch(r"-\d+", text)}
-    if rows[0][-1] == "what to do" and rows[0][0] in {"class", "exit code"}:
-        prefix = "Exit code " if rows[0][0] == "exit code" else ""
+    if rows[0][-1] == "What to do" and rows[0][0] in {"Class", "Exit code"}:
+        prefix = "Exit code " if rows[0][0] == "Exit code" else ""
         codes |= {prefix + row[0] for row in rows[1:]}
     return sorted(codes)
 

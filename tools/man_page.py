@@ -74,7 +74,7 @@ def _options(command: Command) -> Iterator[str]:
 def _exit_codes() -> Iterator[tuple[str, str]]:
     """Yield the rows of the table in the reference."""
     page = (ROOT / "docs" / "reference" / "errors.md").read_text("utf-8")
-    table = page.partition("| exit code | meaning |")[2].partition("\n\n")[0]
+    table = page.partition("| Exit code | Meaning |")[2].partition("\n\n")[0]
     for codes, meaning in re.findall(r"^\| (\d+) \| ([^|]+) \|", table, flags=re.MULTILINE):
         yield codes, re.sub(r"\[`?([^]`]+)`?\]\([^)]*\)", r"\1", meaning)
 

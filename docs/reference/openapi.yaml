@@ -7,8 +7,8 @@ info:
   version: "1"
   summary: Floating licenses from three redundant servers.
   description: |
-    How a client checks out, renews and returns the seats that a triad serves. protocol.md explains
-    the rules, which node to ask, and parking. Clients ignore members that they do not know.
+    Check out, renew and release floating license seats. See protocol.md for retries, failover
+    and long polling. Clients ignore unknown fields.
   license:
     name: MIT
     identifier: MIT
@@ -23,9 +23,9 @@ servers:
 security: []
 tags:
   - name: any node
-    description: Answered by every node.
+    description: Available on every node.
   - name: master
-    description: Answered by the serving master. Every other node answers 421 or 503.
+    description: Available on the master. Other nodes respond with 421 or 503.
 
 paths:
   /v1/status:
@@ -33,7 +33,7 @@ paths:
       tags: [any node]
       operationId: getStatus
       summary: Get the state of the node.
-      description: Always answered at once, with or without a quorum.
+      description: Always responds immediately, even without a quorum.
       responses:
         "200":
           description: The state of the node.
@@ -52,8 +52,8 @@ paths:
       tags: [master]
       operationId: takeSeats
       security: [{}, {accessKey: []}]
-      summary: Check out seats under an id that the client chooses.
-      description: A repeated request under the same id takes no second seat.
+      summary: Check out seats with a client-generated ID.
+      description: Idempotent. Repeating the request takes no additional seats.
       requestBody:
         required: true
         content:
@@ -61,7 +61,7 @@ paths:
             schema: {$ref: "#/components/schemas/Checkout"}
       responses:
         "200":
-          description: Already held under this id, and renewed.
+          description: This ID already held the seats, and was renewed.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Grant"}
@@ -105,7 +105,7 @@ paths:
                       status: {type: integer, enum: [404]}
                       type: {type: string, enum: ["urn:palclient:problem:feature-unknown"]}
         "409":
-          description: Not enough seats, now or in the whole pool.
+          description: Too few seats are free, or the pool is too small.
           headers:
             Retry-After: {$ref: "#/components/headers/RetryAfter"}
           content:
@@ -122,7 +122,7 @@ paths:
                           - urn:palclient:problem:reserved
                           - urn:palclient:problem:too-many-asked
         "410":
-          description: The id was returned or given up and cannot be used again.
+          description: The ID was released and cannot be reused.
           content:
             application/problem+json:
               schema:
@@ -134,7 +134,7 @@ paths:
         "413": {$ref: "#/components/responses/TooLarge"}
         "421": {$ref: "#/components/responses/NotMaster"}
         "422":
-          description: The id is in use for another feature, version, count or holder.
+          description: The ID is in use for another feature, version, count or holder.
           content:
             application/problem+json:
               schema:
@@ -148,10 +148,10 @@ paths:
     delete:
       tags: [master]
       operationId: returnSeats
-      summary: Return the seats of this id, or give the id up.
+      summary: Release or cancel a checkout.
       responses:
         "200":
-          description: The id cannot be used again.
+          description: The ID is retired and cannot be reused.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Returned"}
@@ -170,8 +170,8 @@ paths:
       tags: [master]
       operationId: borrowSeats
       security: [{}, {accessKey: []}]
-      summary: Borrow seats, which need no renewals until they end.
-      description: A repeated request under the same id takes no second seat and keeps the end.
+      summary: Borrow seats for offline use.
+      description: Idempotent. Repeating the request does not change the expiry time.
       requestBody:
         required: true
         content:
@@ -179,7 +179,7 @@ paths:
             schema: {$ref: "#/components/schemas/Borrow"}
       responses:
         "200":
-          description: Already borrowed under this id.
+          description: Already borrowed with this ID.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Borrowed"}
@@ -219,7 +219,7 @@ paths:
                       status: {type: integer, enum: [404]}
                       type: {type: string, enum: ["urn:palclient:problem:feature-unknown"]}
         "409":
-          description: Not enough seats, now or in the whole pool.
+          description: Too few seats are free, or the pool is too small.
           headers:
             Retry-After: {$ref: "#/components/headers/RetryAfter"}
           content:
@@ -237,7 +237,7 @@ paths:
                           - urn:palclient:problem:too-many-asked
                           - urn:palclient:problem:borrow-lowwater
         "410":
-          description: The id was returned or given up and cannot be used again.
+          description: The ID was released and cannot be reused.
           content:
             application/problem+json:
               schema:
@@ -249,7 +249,7 @@ paths:
         "413": {$ref: "#/components/responses/TooLarge"}
         "421": {$ref: "#/components/responses/NotMaster"}
         "422":
-          description: The id is in use for another feature, version, count or holder.
+          description: The ID is in use for another feature, version, count or holder.
           content:
             application/problem+json:
               schema:
@@ -276,7 +276,7 @@ paths:
             schema: {$ref: "#/components/schemas/Ids"}
       responses:
         "200":
-          description: A result for each id.
+          description: A result for each ID.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Renewals"}
@@ -293,7 +293,7 @@ paths:
     post:
       tags: [master]
       operationId: returnMany
-      summary: Return the seats of several ids, or give the ids up.
+      summary: Release or cancel several checkouts.
       requestBody:
         required: true
         content:
@@ -303,11 +303,11 @@ paths:
               properties:
                 idle:
                   description: >-
-                    A list of those ids that are returned because of `idle_s`. Any other value is
-                    ignored, as servers before 0.4.0 ignore the member.
+                    The IDs that are being released because of `idle_s`. Any other value is
+                    ignored, since servers before 0.4.0 ignore this field.
       responses:
         "200":
-          description: A result for each id. None of them can be used again.
+          description: A result for each ID. All of them are retired.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Returns"}
@@ -327,8 +327,8 @@ paths:
       security: [{}, {accessKey: []}]
       summary: List the seats in use and their holders.
       description: |
-        A page of the report. `next` of a page is the `after` of the following one. Without `after`
-        the reply has all pools, with as many holders as fit.
+        Paginated. Pass each page's `next` as `after` to get the following page. Without `after`,
+        the response includes all pools, with as many holders as fit.
       parameters:
         - {$ref: "#/components/parameters/After"}
       responses:
@@ -355,7 +355,7 @@ components:
       name: id
       in: path
       required: true
-      description: The checkout id. The client chooses it once for the life of the checkout.
+      description: The client-generated checkout ID, reused for all retries.
       schema: {$ref: "#/components/schemas/CheckoutId"}
     Prefer:
       name: Prefer
@@ -363,7 +363,7 @@ components:
       description: |
         RFC 7240. The node may hold the request for this number of whole seconds, at most 30, while
         it knows no serving master in a term above After-Term. Without this header every node
-        answers at once. Preferences other than `wait` are ignored.
+        responds immediately. Preferences other than `wait` are ignored.
       schema:
         type: string
         pattern: "^(wait=(0|[1-9]|[12][0-9]|30)|(?!.*[Ww][Aa][Ii][Tt]).*)$"
@@ -371,7 +371,7 @@ components:
     AfterTerm:
       name: After-Term
       in: header
-      description: The highest term that has failed for the client. The default is 0.
+      description: The highest term in which the client saw the master fail. Defaults to 0.
       schema:
         type: integer
         format: int64
@@ -407,7 +407,7 @@ components:
                       - urn:palclient:problem:bad-request
                       - urn:palclient:problem:unsupported-version
     Unauthorized:
-      description: The server has access keys, and the request has none of them.
+      description: The access key is missing or invalid.
       content:
         application/problem+json:
           schema:
@@ -481,7 +481,7 @@ components:
   schemas:
     CheckoutId:
       type: string
-      description: A UUID (RFC 9562) in lower case. Two spellings of one id would be two checkouts.
+      description: A lowercase UUID (RFC 9562).
       pattern: "^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
       example: 0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60
 
@@ -556,18 +556,18 @@ components:
           default: false
         ttl_s:
           type: [number, "null"]
-          description: The ttl that the client prefers, in seconds. The server decides.
+          description: The requested TTL in seconds. The server may grant a different one.
           exclusiveMinimum: 0
           maximum: 86400
         nonce:
           type: [string, "null"]
-          description: Any text, chosen once for the id. The grant repeats it.
+          description: Arbitrary text, chosen once per ID and echoed in the grant.
           maxLength: 256
           pattern: "^[^\\u0000-\\u001f\\u007f-\\u009f\\u2028\\u2029]*$"
         reclaim:
           type: [object, "null"]
           description: |
-            The earlier grant under this id, if the client claims a lease that the master has lost.
+            The previous grant for this ID, when reclaiming a lease that the master has lost.
             A hint that the server may ignore.
           properties:
             seq: {$ref: "#/components/schemas/Number"}
@@ -576,7 +576,7 @@ components:
             granted_at: {$ref: "#/components/schemas/Word"}
         replaces:
           description: |
-            The id of a loan whose seats this checkout takes over, which ends that loan. Any other
+            The ID of borrowed seats to convert into this checkout. Any other
             value is ignored.
 
     Ids:
@@ -590,7 +590,7 @@ components:
 
     NodeInfo:
       type: object
-      description: Members of every reply. They describe the node that answers.
+      description: Fields that identify the responding node, included in every response.
       required: [node, role, cluster, term]
       properties:
         node:
@@ -601,7 +601,7 @@ components:
         role: {$ref: "#/components/schemas/Role"}
         cluster:
           type: string
-          description: The id of the triad. All its nodes share it for life.
+          description: The permanent cluster ID, shared by all nodes.
           minLength: 1
         term: {$ref: "#/components/schemas/Number"}
 
@@ -636,7 +636,7 @@ components:
               description: Increases with each start of the node.
               $ref: "#/components/schemas/Number"
             seq:
-              description: Increases with each status answer of the node.
+              description: Increases with each status response.
               $ref: "#/components/schemas/Number"
             triad:
               type: array
@@ -647,7 +647,7 @@ components:
             primary_is_master: {type: boolean}
             heartbeat_interval_s: {$ref: "#/components/schemas/Duration"}
             failover_s:
-              description: How long a master may be silent before it is replaced, in seconds.
+              description: How many seconds a master can be unresponsive before it is replaced.
               $ref: "#/components/schemas/Duration"
             server_time: {$ref: "#/components/schemas/Date"}
             protocol: {type: string, enum: ["1"]}
@@ -659,18 +659,18 @@ components:
               type: object
               additionalProperties: {type: string}
             warnings:
-              description: What needs the administrator, such as a license that ends soon.
+              description: Problems that need attention, such as an expiring license.
               type: array
               items:
                 type: object
                 required: [kind, text]
                 properties: {kind: {type: string}, text: {type: string}}
             advice:
-              description: What should be improved some day, such as an old version of etcd.
+              description: Non-urgent recommendations, such as upgrading etcd.
               type: array
               items: {type: string}
             hears:
-              description: The other nodes that recently answered this one.
+              description: The peers that responded recently.
               type: array
               items: {$ref: "#/components/schemas/Role"}
 
@@ -712,13 +712,13 @@ components:
               description: The VENDOR_STRING of that line.
               type: string
             borrow_limit_s:
-              description: The longest loan that this holder may have, in seconds; 0 for none.
+              description: The holder's maximum borrowing period in seconds, or 0 if not allowed.
               $ref: "#/components/schemas/Duration"
             replaced:
-              description: The id in `replaces`, if it holds no seats any more.
+              description: The ID in `replaces`, if it no longer holds seats.
               $ref: "#/components/schemas/CheckoutId"
             idle_s:
-              description: After how many seconds without activity the client returns the seats.
+              description: The idle timeout in seconds, after which the client releases the seats.
               $ref: "#/components/schemas/Duration"
             waited_s:
               description: The time from receipt to service, in seconds.
@@ -736,7 +736,7 @@ components:
               exclusiveMinimum: 0
               maximum: 315360000
             replaces:
-              description: A checkout or a loan whose seats become the borrowed ones.
+              description: The ID of held or borrowed seats to take over.
               $ref: "#/components/schemas/CheckoutId"
 
     Borrowed:
@@ -748,8 +748,8 @@ components:
             borrowed_until: {$ref: "#/components/schemas/Date"}
             shared_by:
               description: |
-                The members of the holder in which programs must agree to share the loan; null if
-                they never do.
+                The holder fields that must match for processes to share the borrowed seats, or null
+                if they cannot be shared.
               type: [array, "null"]
               items: {type: string}
 
@@ -792,7 +792,7 @@ components:
                       code: {type: integer, enum: [-41]}
                       removed:
                         type: boolean
-                        description: True if the administrator has removed this id, also of a loan.
+                        description: True if an administrator removed this lease or borrowed seat.
             waited_s: {$ref: "#/components/schemas/Duration"}
 
     Returned:
@@ -803,7 +803,7 @@ components:
           properties:
             returned:
               type: boolean
-              description: Whether seats were held under the id.
+              description: Whether the ID held any seats.
 
     Returns:
       allOf:
@@ -813,7 +813,7 @@ components:
           properties:
             results:
               type: object
-              description: For each id, whether seats were held under it.
+              description: Whether each ID held any seats.
               propertyNames: {$ref: "#/components/schemas/CheckoutId"}
               additionalProperties: {type: boolean}
 
@@ -845,15 +845,15 @@ components:
           type: array
           items: {$ref: "#/components/schemas/SeatHolder"}
         lingering:
-          description: Borrowed seats, and returned ones that stay taken for a while.
+          description: Borrowed seats, and released seats that are held by LINGER.
           type: array
           items: {$ref: "#/components/schemas/SeatHolder"}
         queue:
-          description: The requests in the wait queue, first come first.
+          description: Queued requests, in arrival order.
           type: array
           items: {$ref: "#/components/schemas/SeatHolder"}
         reservations:
-          description: Free seats that are kept for somebody.
+          description: Reserved seats that are not in use.
           type: array
           items:
             type: object
@@ -869,7 +869,7 @@ components:
           type: array
           items: {type: string}
         orders:
-          description: With rival orders, the lines that share `total`, as a text for people.
+          description: A human-readable list of the overlapping orders that share `total`.
           type: string
         overdraft:
           description: The seats of `total` that OVERDRAFT adds.
@@ -884,16 +884,16 @@ components:
       properties:
         id:
           type: string
-          description: An opaque name, not the checkout's id. It cannot return or renew seats.
+          description: An opaque identifier that cannot be used to release or renew seats.
         holder: {$ref: "#/components/schemas/Holder"}
         count: {$ref: "#/components/schemas/Count"}
         since: {$ref: "#/components/schemas/Date"}
         version: {type: string}
         linger_s:
-          description: How long the seats stay taken from now on.
+          description: The remaining time until the seats are freed.
           $ref: "#/components/schemas/Duration"
         linger_total_s:
-          description: How long they stay taken in all, from the return or from the borrowing.
+          description: The total linger or borrowing period.
           $ref: "#/components/schemas/Duration"
         borrowed_until:
           description: Only for borrowed seats.

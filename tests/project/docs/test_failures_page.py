@@ -40,7 +40,7 @@ def numbers():
     }
     for reason in CLIENT_ERRORS:
         found[reason] = ("ProtocolError", "Compare the versions of client and servers.")
-    table = ["| number | reason | error | what to do |", "|---|---|---|---|"]
+    table = ["| Number | Reason | Error | What to do |", "|---|---|---|---|"]
     for reason in sorted(found, key=lambda reason: (-PROBLEMS[reason].code, reason)):
         name, advice = found[reason]
         table.append(f"| {PROBLEMS[reason].code} | `{reason}` | `{name}` | {advice} |")
