@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from palclient.client import wall_clock
 from palclient.client.lease import Lease
+from palclient.client.local.key_model import KeptKey
 from palclient.dialog.local_terms import (
     Gain,
     judge_gain,
@@ -22,7 +23,6 @@ from palclient.errors import (
     PalError,
 )
 from palclient.keys.keyring import ATTEMPT_S, Keyring
-from palclient.keys.model import KeptKey
 from palclient.keys.renewer import (
     Renewer,
     describe_lease,

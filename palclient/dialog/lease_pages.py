@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, date, datetime, time
 
+from palclient.client.local.key_model import Outcome
 from palclient.core.source_choice import Answer
 from palclient.dialog.page import Action, Field, Page, Row
 from palclient.dialog.situation import (
@@ -16,7 +17,6 @@ from palclient.dialog.situation import (
     spell_servers,
 )
 from palclient.dialog.standing import Kind, Standing, format_end, tell_deactivation
-from palclient.keys.model import Outcome
 from palclient.text.excerpt import printable
 from palclient.translation import translate
 from palclient.values import replace
@@ -56,6 +56,12 @@ def compose_lease(now: Situation) -> Page:
 def compose_thanks(now: Situation) -> Page:
     """Return the page that thanks the user for entering a key or a license."""
     assert now.standing is not None
+    if now.is_add_on:
+        # The dates of the application's license would be mistaken for the add-on's.
+        heading = translate("Thank you")
+        return Page(
+            state=now.state, icon="success", heading=heading, text=now.notice, default=now.cancel
+        )
     is_bought = now.standing.kind is Kind.LOCAL
     text = translate("The license is installed.")
     if is_bought and not now.damage:
@@ -292,16 +298,18 @@ def _add_modules(page: Page, now: Situation) -> Page:
 def _tell_stalled_renewal(page: Page, now: Situation) -> Page:
     """Return ``page`` with the reason why a subscription has not renewed, and buttons that help."""
     text = now.explain_renewal() or page.text
-    # In its days of grace a shop answers with the same last day, and gives no reason.
-    if now.renewal is Outcome.ACCEPTED:
-        cause = translate("Your supplier has not extended the license.")
+    if now.is_renewal_pending:
+        text = translate("The automatic renewal has not finished yet.")
+    elif now.renewal is Outcome.ACCEPTED:
+        # During the grace period, a shop responds with the same last day and gives no reason.
+        cause = translate("The license was not renewed. A payment may be due.")
         text = f"{cause} {page.text}"
     page = replace(page, icon="warning", text=text)
     # A payment does not help while the shop is away, and is needless if the site has seats.
     payment = None if now.is_renewal_stuck or now.site_has_feature else now.offer_payment()
-    main = Action.RETRY if now.is_renewal_stuck else payment or now.cancel
+    main = Action.RETRY if now.is_renewal_stuck or now.is_renewal_pending else payment or now.cancel
     server = Action.CHANGE_SERVER if now.servers else None
-    return rank(page, main, Action.RETRY, now.offer_entry(), server)
+    return rank(page, main, payment, Action.RETRY, now.offer_entry(), server)
 
 
 def _compose_seat(now: Situation, standing: Standing) -> Page:

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from palclient.client import wall_clock
+from palclient.client.local.license import read_today
 from palclient.dialog.acquiring import Acquirer
 from palclient.dialog.background import Calls, Task
 from palclient.dialog.key_calls import KeyCalls
@@ -38,6 +39,7 @@ class LicenseEntry:
 
     Attributes:
         damage: A text that names the damaged lines of the last license that was entered.
+        is_add_on: Whether that license was only for add-ons.
         is_deactivated: Whether the user has just removed the license from this computer.
     """
 
@@ -59,6 +61,7 @@ class LicenseEntry:
         self._acquirer = acquirer
         self._keys = seats.keys
         self.damage = ""
+        self.is_add_on = False
         self.is_deactivated = False
 
     def submit(self, action: Action, text: str) -> None:
@@ -94,6 +97,10 @@ class LicenseEntry:
     def _use_installed(self, gain: Gain, *, is_activation: bool = False) -> None:
         self.is_deactivated = False
         self.damage = gain.damage
+        self.is_add_on = bool(gain.add_ons)
+        if self.is_add_on:
+            self._confirm_add_on(gain)
+            return
         self._acquirer.note_installed(gain)
         if (lease := self._observer.lease) is None:
             return
@@ -121,6 +128,22 @@ class LicenseEntry:
                 self._task.fail(error)
 
         self._task.start(translate("Checking the license"), refresh, confirm)
+
+    def _confirm_add_on(self, gain: Gain) -> None:
+        """Name the installed add-on. It does not affect the application's own lease."""
+        text = translate("The license for {feature} is installed.", feature=", ".join(gain.add_ons))
+        if gain.first_day is not None and gain.first_day > read_today():
+            text += " " + translate("It starts on {day}.", day=gain.first_day)
+        lease = self._observer.lease
+        if lease is not None and lease.valid:
+            self._acquirer.thank(gain)
+            self._navigation.notice = text
+        else:
+            missing = translate(
+                "This key has no license for {feature}.", feature=self._product.name
+            )
+            self._navigation.problem = f"{text} {missing}"
+            self._navigation.reset_input()
 
     def _confirm_deactivation(self, _: None) -> None:
         self._acquirer.show_lease()

@@ -96,15 +96,22 @@ class Gain(Value):
             grant before; None if there is no such day.
         damage: A message for the user that names the new license's damaged lines, which were not
             installed. It is empty if no line was damaged.
+        add_ons: The license's features, if the application's own feature is not among them.
     """
 
     first_day: date | None
     damage: str
+    add_ons: tuple[str, ...]
 
 
 def judge_gain(old: LicenseFile, new: LicenseFile, feature: str) -> Gain:
     """Return what the license ``new`` adds to ``old``, the license file before the installation."""
-    return Gain(first_day=_find_first_gain(old, new, feature), damage=explain_damage(new))
+    names = sorted({line.name for line in new.features})
+    return Gain(
+        first_day=_find_first_gain(old, new, feature),
+        damage=explain_damage(new),
+        add_ons=() if feature in names else tuple(names),
+    )
 
 
 def _find_first_gain(old: LicenseFile, new: LicenseFile, feature: str) -> date | None:

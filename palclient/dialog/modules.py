@@ -12,10 +12,10 @@ from datetime import date, timedelta
 from math import ceil
 
 from palclient.client import wall_clock
+from palclient.client.local.key_model import KeptKey, Line, Outcome
 from palclient.client.local.license import find_license
 from palclient.dialog.local_terms import read_terms
 from palclient.errors import LocalLicenseRefused
-from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.keys.schedule import DAY_S, list_dated
 from palclient.values import Value
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from palclient.client import wall_clock
+from palclient.client.local.key_model import KeptKey, Outcome
+from palclient.client.local.renewal_failure import SHOP_UNREACHABLE
 from palclient.dialog.page import Action, Field, Page, Row, State
 from palclient.dialog.standing import Standing, tell
 from palclient.dialog.surroundings import Surroundings
 from palclient.errors import CheckoutDenied, ConfigError, LocalLicenseRefused, PalError
 from palclient.events import Waiting
-from palclient.keys.model import KeptKey, Outcome
+from palclient.keys.schedule import AFTER_LICENSE_S
 from palclient.keys.shop import BY_MAIL
 from palclient.models import SeatHolder
 from palclient.product import Product
@@ -44,6 +47,7 @@ class Situation(Value):
         key_ends_at: When the license of ``kept_key`` ends, in seconds since 1970; 0 without one.
         is_key_for_feature: Whether ``kept_key`` has ever brought a license for the feature.
         is_asking_shop: Whether the dialog is waiting for the shop to renew ``kept_key``.
+        is_add_on: Whether the license that the user entered last was only for add-ons.
         is_deactivated: Whether the user has just taken the license off this computer.
         is_reminder: Whether the window has opened by itself in a running program.
         cancel: The button that ends the dialog.
@@ -69,6 +73,7 @@ class Situation(Value):
     key_ends_at: float
     is_key_for_feature: bool
     is_asking_shop: bool
+    is_add_on: bool
     is_deactivated: bool
     is_reminder: bool
     can_go_back: bool
@@ -118,6 +123,14 @@ class Situation(Value):
         """
         return self.renewal in (Outcome.UNREACHABLE, Outcome.UNUSABLE)
 
+    @property
+    def is_renewal_pending(self) -> bool:
+        """Whether the last renewal succeeded, and the next one is due or in progress."""
+        if self.kept_key is None or self.renewal is not Outcome.ACCEPTED:
+            return False
+        is_due = wall_clock.read_clock() >= self.kept_key.asked_at + AFTER_LICENSE_S
+        return is_due or not self.kept_key.is_answered
+
     def offer_purchase(self, usual: Action = Action.BUY) -> Action | None:
         """Return the button that opens the shop; None if this user should not be asked to pay.
 
@@ -155,7 +168,7 @@ class Situation(Value):
         """Return why the license has not renewed itself; empty if nothing has failed."""
         if self.renewal is Outcome.UNREACHABLE:
             # Whether the shop or the user's network is at fault cannot be told from here.
-            cause = translate("Your supplier could not be reached to renew the license.")
+            cause = translate(SHOP_UNREACHABLE)
             return f"{cause} {translate(BY_MAIL)}"
         if self.renewal is None or self.kept_key is None:
             return ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from palclient.client.local.key_model import Outcome
 from palclient.dialog.page import Action, Field, Page, State
 from palclient.dialog.situation import (
     NOTHING_BOUGHT,
@@ -15,7 +16,6 @@ from palclient.dialog.situation import (
 )
 from palclient.dialog.standing import Kind, tell, wants_access_key
 from palclient.errors import CheckoutDenied, SeatsTaken
-from palclient.keys.model import Outcome
 from palclient.models import SeatHolder
 from palclient.text.excerpt import printable
 from palclient.translation import mark, translate
@@ -199,10 +199,13 @@ def compose_no_license(now: Situation) -> Page:
     is_sale = cause in _HEADINGS or (cause in NOTHING_BOUGHT and not has_key_field)
     if purchase is Action.RENEW or (purchase and is_sale):
         return rank(page, purchase, *ways)
-    if now.renewal is not None or not now.has_file:
+    # With only an add-on's key, the user still has to enter the application's.
+    has_only_add_on = now.renewal is Outcome.ACCEPTED and not now.is_key_for_feature
+    if (now.renewal is not None and not has_only_add_on) or not now.has_file:
         return rank(page, now.offer_renewal() or Action.USE_SERVER, *ways)
     page = take_license(page, now, purchase, Action.USE_SERVER)
-    return rank(page, Action.ACTIVATE, purchase, Action.OTHER_WAYS) if has_key_field else page
+    links = (purchase, now.offer_renewal(), Action.OTHER_WAYS)
+    return rank(page, Action.ACTIVATE, *links) if has_key_field else page
 
 
 def _tell_failed_renewal(page: Page, now: Situation) -> Page:

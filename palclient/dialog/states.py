@@ -296,6 +296,7 @@ class Acquisition:
             key_ends_at=self._renewal.key_ends_at,
             is_key_for_feature=bool(kept and kept.has_brought(self.keys.request.feature)),
             is_asking_shop=self.keys.is_asking_shop,
+            is_add_on=self._entry.is_add_on,
             is_deactivated=self._entry.is_deactivated,
             is_reminder=self.is_reminder,
             can_go_back=self._navigation.can_go_back,

@@ -16,6 +16,6 @@ counts its calls in memory instead, and makes them only from a license's last da
     schedule.py    when each key is due, with all intervals; pure
     shop.py        call the publisher's functions, and keep the key out of error messages
     key_lines.py   the lines of ``license_file`` that a key has brought, and which of them can go
-    kept_keys.py   the two files in which the keys are stored
-    model.py       the values: a kept key, a line of its license, the outcome of a call
+
+The key file and its values are in ``client/local``, because a failed checkout also reads them.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Collection
-from functools import partial
+from functools import lru_cache, partial
 
 from palclient import logs
 from palclient.client.arguments import check_keys, check_license_file
@@ -13,11 +13,17 @@ from palclient.client.local.license import explain_damage
 from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused
 from palclient.keys import shop
 from palclient.keys.keyring import Keyring
+from palclient.platforms.clock import monotonic
 from palclient.product import Product
 from palclient.runtime.background import BackgroundCall
 from palclient.runtime.polling import wait_until
 from palclient.translation import translate
 from palclient.values import quoted
+
+# The process ID, license file and product name of each earlier call of `renew_license`.
+_callers: set[tuple[int, str, str]] = set()
+# With less time left, a call to the shop would only be recorded as another failure.
+_SHORTEST_CALL_S = 1.0
 
 
 def activate_license(
@@ -75,6 +81,9 @@ def renew_license(
     and kept with the key, and is not raised. A running lease takes up the new license at
     ``lease.refresh()``, or when its present license ends.
 
+    Without a valid license, this also waits for another process's renewal, within the same limit.
+    If the renewal fails, the error of the next ``checkout`` says why.
+
     Args:
         product: With the name that it had at the activation. Without ``renews=True`` no key is due.
         license_file: As for ``checkout``.
@@ -88,8 +97,40 @@ def renew_license(
         logs.write("warning", "%s: renew_license needs a Product with renews=True", product.name)
         return False
     before = keyring.lines.read_content()
-    keyring.renew_due(limit_s=shop.ANSWER_S)
+    caller = (os.getpid(), os.fspath(license_file), product.name)
+    is_starting = caller not in _callers
+    _callers.add(caller)
+    began = monotonic()
+    keyring.renew_due(is_starting=is_starting, limit_s=shop.ANSWER_S)
+    if keyring.keys:
+        _wait_for_others(
+            keyring, began + shop.ANSWER_S * len(keyring.keys), is_starting=is_starting
+        )
+    elif others := keyring.list_other_products():
+        _warn_of_other_names(os.fspath(license_file), product.name, ", ".join(map(quoted, others)))
     return keyring.lines.read_content() != before
+
+
+def _wait_for_others(keyring: Keyring, deadline: float, *, is_starting: bool) -> None:
+    """Wait until no other process is renewing a license that this one lacks."""
+    while keyring.is_awaiting_license() and monotonic() < deadline:
+        wait_until(lambda: not keyring.is_awaiting_license(), deadline - monotonic())
+        # If that process was killed, the key is due again by now.
+        limit_s = (deadline - monotonic()) / max(1, len(keyring.keys))
+        if limit_s >= _SHORTEST_CALL_S:
+            keyring.renew_due(is_starting=is_starting, limit_s=limit_s)
+
+
+@lru_cache(maxsize=64)  # warn once, although the application calls every minute
+def _warn_of_other_names(license_file: str, name: str, others: str) -> None:
+    logs.write(
+        "warning",
+        "%s: nothing is renewed, because the keys for %s were activated for %s. If the product was"
+        " renamed, restore Product.name or activate the key again.",
+        name,
+        license_file,
+        others,
+    )
 
 
 def _open_keyring(

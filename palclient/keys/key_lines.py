@@ -11,10 +11,10 @@ from math import inf
 from palclient.client import wall_clock
 from palclient.client.local.first_and_last_use import FirstAndLastUse
 from palclient.client.local.install import remove_lines
+from palclient.client.local.key_model import KeptKey, Line, Outcome
 from palclient.client.local.license import CLOCK_SLACK_S, DAY_S, has_trial_ended, read_today
 from palclient.errors import ConfigError
 from palclient.file_in_use import open_when_free
-from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.keys.schedule import list_dated
 from palclient.licenses import computer
 from palclient.licenses.file.feature_lines import FeatureLine

@@ -11,21 +11,27 @@ from math import inf
 from palclient import logs
 from palclient.client import wall_clock
 from palclient.client.local.install import install_for
+from palclient.client.local.kept_keys import (
+    add_unstored,
+    change_in_memory,
+    changing_keys,
+    read_keys,
+)
+from palclient.client.local.key_model import KeptKey, Line, Outcome, hide_key, is_same_key
 from palclient.client.local.license import LocalLicense, find_license
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.keys import shop
-from palclient.keys.kept_keys import changing_keys, read_keys
 from palclient.keys.key_lines import KeyLines
-from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.keys.schedule import (
     UNSTORED_BEFORE_END_S,
     WHILE_UNSTORED_S,
     Need,
     is_abandoned,
     list_dated,
+    may_retry_at_start,
     schedule_calls,
 )
-from palclient.keys.shop import ANSWER_S, ShopUnreachable, hide_key
+from palclient.keys.shop import ANSWER_S, ShopUnreachable
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.versions import version_key
 from palclient.platforms.clock import monotonic
@@ -43,9 +49,6 @@ _TEXT_LIMIT = 2000
 
 # By license file and key: when this process last made a call that it could not store.
 _uncounted_at: dict[tuple[str, str], float] = {}
-# By license file and stored key: that key with the answers that this process could not store.
-# An entry no longer applies once any program has changed the stored key.
-_unstored: dict[tuple[str, KeptKey], KeptKey] = {}
 
 
 class Keyring:
@@ -90,25 +93,25 @@ class Keyring:
         stored: dict[str, KeptKey] = {}
         if self._keeps_keys:
             with suppress(ConfigError):
-                stored = self._add_unstored(read_keys(self._file))
+                stored = add_unstored(self._file, read_keys(self._file))
         return self._select(stored)
 
-    def _add_unstored(self, stored: dict[str, KeptKey]) -> dict[str, KeptKey]:
-        """Add to ``stored`` the answers that this process could not store, and return it."""
-        stored |= {key: _unstored.get((self._file, kept), kept) for key, kept in stored.items()}
-        return stored
+    def list_other_products(self) -> list[str]:
+        """Return the product names of the license file's keys, if this product has none of them."""
+        try:
+            names = {name for kept in read_keys(self._file).values() for name in kept.products}
+        except ConfigError:
+            return []
+        return [] if self.product.name in names else sorted(names)
 
     @contextmanager
     def _changing_keys(self) -> Iterator[dict[str, KeptKey]]:
         """Do as `changing_keys`, and also store the answers that could not be stored before."""
         with changing_keys(self._file) as stored:
-            yield self._add_unstored(stored)
+            yield add_unstored(self._file, stored)
 
     def _change_in_memory(self, key: str, change: Callable[[KeptKey], KeptKey]) -> None:
-        """Change a key for this process only, until the file of keys can be written again."""
-        with suppress(ConfigError):
-            if (kept := read_keys(self._file).get(key)) is not None:
-                _unstored[self._file, kept] = change(_unstored.get((self._file, kept), kept))
+        change_in_memory(self._file, key, change)
         self.read()
 
     def _select(self, stored: dict[str, KeptKey]) -> dict[KeptKey, list[Line]]:
@@ -162,6 +165,11 @@ class Keyring:
         """Return whether any program of the user is waiting for the shop's answer to a key."""
         return any(map(_is_under_way, self.read()))
 
+    def is_awaiting_license(self) -> bool:
+        """Return whether a renewal is in progress for a key that has no valid license."""
+        now = wall_clock.read_clock()
+        return any(_is_under_way(e) and self.lines.lacks_license(e, now) for e in self.read())
+
     # ----------------------------------------------------------------------------------- activation
 
     def activate(self, key: str) -> tuple[LicenseFile, LicenseFile]:
@@ -170,23 +178,31 @@ class Keyring:
         Returns what ``license_file`` had before, and the new license.
         """
         answer = shop.fetch_license(self.product, key)
-        given = shop.read_answer(answer, self._feature, self._version, self._publisher_keys)
+        feature, version = self._feature, self._version
+        # The shop has already counted the activation, so an add-on's license must not be lost.
+        if feature and shop.is_add_on(answer, feature):
+            feature, version = "", "0"
+        given = shop.read_answer(answer, feature, version, self._publisher_keys)
         if self._keeps_keys:
             answer = shop.drop_comments(given, lambda text: hide_key(text, key) != text, answer)
-        old, new = install_for(
-            answer, self._file, self._publisher_keys, self._feature, self._version
-        )
+        old, new = install_for(answer, self._file, self._publisher_keys, feature, version)
         if self._keeps_keys:
             try:
                 self._keep(key, new)
             except ConfigError as error:
-                logs.write("warning", "the license key is not kept: %s", error)
+                logs.warn_visibly(
+                    ("key-not-stored", self._file),
+                    "%s: the license is installed, but its key could not be stored, so it cannot be"
+                    " renewed or deactivated. %s Fix that, and enter the key again.",
+                    self.product.name,
+                    error.message,
+                )
         return old, new
 
     def _keep(self, key: str, new: LicenseFile) -> None:
         with self._changing_keys() as stored:
             # The same key in another spelling must not leave its lines behind at a deactivation.
-            same = [stored.pop(text) for text in tuple(stored) if shop.is_same_key(text, key)]
+            same = [stored.pop(text) for text in tuple(stored) if is_same_key(text, key)]
             kept = KeptKey(
                 key=key,
                 product=self.product.name,
@@ -201,11 +217,19 @@ class Keyring:
 
     # -------------------------------------------------------------------------------------- renewal
 
-    def renew_due(self, *, is_met: bool = True, is_on_trial: bool = False, limit_s: float) -> None:
+    def renew_due(
+        self,
+        *,
+        is_met: bool = True,
+        is_on_trial: bool = False,
+        is_starting: bool = False,
+        limit_s: float,
+    ) -> None:
         """Call the shop with each key that is due, and wait up to ``limit_s`` for each answer.
 
         ``is_met`` says that the program has a bought license, a seat or a loan, and ``is_on_trial``
         that it runs on its trial. A failure of the shop is stored with its key, and is not raised.
+        ``is_starting`` shortens the backoff to a minute for keys that have no valid license.
         """
         keys, need = self.read(), None
         if keys and self._feature:
@@ -216,19 +240,28 @@ class Keyring:
                 is_on_trial=is_on_trial,
                 is_permanent=self.read_last_day() == date.max,
             )
-        for key in self._list_due(keys, need):
-            if (kept := self._claim(key, need)) is not None:
+        for key in self._list_due(keys, need, is_starting=is_starting):
+            if (kept := self._claim(key, need, is_starting=is_starting)) is not None:
                 self._renew_within(kept, limit_s)
             self._list_due(self.read(), need)
 
-    def _list_due(self, keys: dict[KeptKey, list[Line]], need: Need | None) -> list[str]:
+    def _list_due(
+        self, keys: dict[KeptKey, list[Line]], need: Need | None, *, is_starting: bool = False
+    ) -> list[str]:
         """Return the keys that are due now, and set `next_call_at`."""
         now = wall_clock.read_clock()
         due = schedule_calls(keys, now, self.product.remind_days, need)
+        for kept in keys:
+            if (
+                is_starting
+                and may_retry_at_start(kept, now)
+                and self.lines.lacks_license(kept, now)
+            ):
+                due[kept.key] = now
         self.next_call_at = min((at for at in due.values() if at > now), default=inf)
         return [key for key, at in due.items() if at <= now]
 
-    def _claim(self, key: str, need: Need | None) -> KeptKey | None:
+    def _claim(self, key: str, need: Need | None, *, is_starting: bool) -> KeptKey | None:
         """If a key is still due, store that its call begins and return the key; else return None.
 
         This happens under the lock of the file, so no other program of the user makes the same
@@ -236,7 +269,7 @@ class Keyring:
         """
         try:
             with self._changing_keys() as stored:
-                if key not in self._list_due(self._select(stored), need):
+                if key not in self._list_due(self._select(stored), need, is_starting=is_starting):
                     return None
                 self._count_call(stored, key)
         except ConfigError as error:

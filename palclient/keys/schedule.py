@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from hashlib import sha256
 from math import inf
 
-from palclient.keys.model import KeptKey, Line, Outcome
+from palclient.client.local.key_model import KeptKey, Line, Outcome
 from palclient.licenses.versions import version_key
 from palclient.values import Value
 
@@ -84,6 +84,15 @@ def schedule_calls(
         if _has_lapsed(kept, lines, now, need):
             due[kept.key] = min(due[kept.key], _add(kept.asked_at, WITHOUT_LICENSE_S, now))
     return due
+
+
+def may_retry_at_start(kept: KeptKey, now: float) -> bool:
+    """Return whether a new process without a license may skip the rest of the key's backoff.
+
+    Several offline starts raise the backoff to an hour, although the network may be back now.
+    """
+    is_unreachable = kept.outcome is Outcome.UNREACHABLE or not kept.is_answered
+    return is_unreachable and now - max(kept.asked_at, kept.answered_at) >= AFTER_FIRST_FAILURE_S
 
 
 def _may_bring(kept: KeptKey, lines: Collection[Line], need: Need, *, is_covered: bool) -> bool:

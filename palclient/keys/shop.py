@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from unicodedata import category
 
-from palclient.client.local.license import check_installable
-from palclient.errors import ActivationRefused, LocalLicenseRefused, PalError
-from palclient.keys.model import Outcome
+from palclient.client.local.key_model import Outcome, hide_key
+from palclient.client.local.license import check_installable, explain_damage
+from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused, PalError
 from palclient.licenses import computer
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.reader import read_license_file
 from palclient.product import Product
 from palclient.translation import mark, translate
 
@@ -21,8 +21,6 @@ NO_KEY = mark("Enter the key that you got from your supplier.")
 BY_MAIL = mark(
     "A computer that stays offline can get a license by mail: send its ID to your supplier."
 )
-# To hide a shorter key would also hide parts of ordinary words.
-_SECRET_CHARACTERS = 5
 
 
 class ShopUnreachable(PalError):
@@ -63,6 +61,17 @@ def read_answer(answer: bytes, feature: str, version: str, keys: tuple[bytes, ..
         if is_no_license and not refusal._told:  # noqa: SLF001 - names a license's damaged lines
             refusal._told = NoLicenseFetched("").user_message  # noqa: SLF001 - not for applications
         raise
+
+
+def is_add_on(answer: bytes, feature: str) -> bool:
+    """Return whether the shop's response is an intact license for other features only."""
+    try:
+        given = read_license_file(answer)
+    except ConfigError:
+        return False
+    names = {line.name for line in given.features}
+    # A damaged line may be the one for the feature.
+    return bool(names) and feature not in names and not explain_damage(given)
 
 
 def free_place(product: Product, key: str) -> None:
@@ -112,22 +121,3 @@ def drop_comments(given: LicenseFile, is_unwanted: Callable[[str], bool], answer
 def tidy(text: str) -> str:
     """Remove the outer blanks and the invisible characters that come with a copy from a mail."""
     return "".join(char for char in text if category(char) != "Cf").strip()
-
-
-def hide_key(text: str, key: str) -> str:
-    """Remove a key from a text, also with other capitals or separators, or as part of a URL."""
-    if len(key) < _SECRET_CHARACTERS:
-        return text
-    text, letters = text.replace(key, "***"), _list_letters(key)
-    if len(letters) < _SECRET_CHARACTERS:
-        return text
-    return re.sub(r"(?:%[0-9a-f]{2}|[\W_]){0,9}".join(letters), "***", text, flags=re.IGNORECASE)
-
-
-def is_same_key(first: str, second: str) -> bool:
-    """Return whether two keys differ at most in capitals and separators: ``AB-12``, ``ab 12``."""
-    return _list_letters(first) == _list_letters(second)
-
-
-def _list_letters(key: str) -> list[str]:
-    return re.findall(r"[^\W_]", key.upper()) or [key]

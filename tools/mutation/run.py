@@ -84,7 +84,7 @@ AREAS = {
         [*CLIENT_TESTS, "tests/integration/borrowing/test_borrow*.py"],
     ),
     "kept-keys": Area(
-        ["palclient/keys/*.py"],
+        ["palclient/keys/*.py", "palclient/client/local/ke*.py"],
         ["tests/unit/palclient/keys", "tests/integration/licenses/test_key_renewal.py"],
     ),
     "triad-keys": Area(

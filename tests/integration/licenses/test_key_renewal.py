@@ -25,6 +25,7 @@ from palclient import (
     computer_id,
     install_license,
 )
+from palclient.client.local.key_model import Outcome
 from palclient.client.local.license import read_today
 from palclient.dialog.details import describe
 from palclient.dialog.key_calls import KeyCalls
@@ -34,7 +35,6 @@ from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.surroundings import look_around
 from palclient.issuing import Feature, issue_license
 from palclient.keys import keyring, renewer
-from palclient.keys.model import Outcome
 from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat

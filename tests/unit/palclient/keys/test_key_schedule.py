@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from palclient.keys.model import KeptKey, Line, Outcome
+from palclient.client.local.key_model import KeptKey, Line, Outcome
 from palclient.keys.schedule import Need, is_abandoned, schedule_calls
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400

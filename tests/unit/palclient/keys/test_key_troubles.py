@@ -7,10 +7,11 @@ from unittest.mock import Mock
 import pytest
 
 from palclient import ActivationRefused, ConfigError, PalError, activate_license, checkout
+from palclient.client.local import kept_keys
+from palclient.client.local.kept_keys import changing_keys, read_keys
+from palclient.client.local.key_model import Outcome
 from palclient.dialog.states import Action
-from palclient.keys import kept_keys, keyring
-from palclient.keys.kept_keys import changing_keys, read_keys
-from palclient.keys.model import Outcome
+from palclient.keys import keyring
 from palclient.keys.shop import free_place, hide_key
 from tests.support.dialogs import environ, set_site  # noqa: F401
 from tests.support.virtual.subscriber_window import UNPAID, deactivate, read_window
@@ -48,7 +49,7 @@ def test_a_call_that_cannot_be_counted_waits_for_the_last_day(user, monkeypatch,
     user.move_clock(2 * DAY)
     assert (user.renew(), len(user.calls)) == (False, 1)
     # The new line also counts in a new process, which does not know that the key has brought it.
-    monkeypatch.setattr(keyring, "_unstored", {})
+    monkeypatch.setattr(kept_keys, "_unstored", {})
     assert (user.renew(), len(user.calls)) == (False, 1)
 
 

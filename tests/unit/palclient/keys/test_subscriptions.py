@@ -20,12 +20,12 @@ from palclient import (
     read_license_file,
     renew_license,
 )
+from palclient.client.local.kept_keys import read_keys
 from palclient.dialog import loop
 from palclient.dialog.local_terms import claim_reminder
 from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.states import Action, State
 from palclient.keys import functions, renewer
-from palclient.keys.kept_keys import read_keys
 from palclient.keys.keyring import Keyring
 from tests.support.dialogs import environ, set_site  # noqa: F401
 from tests.support.virtual.subscriber_window import (
@@ -424,7 +424,7 @@ def test_the_page_of_an_unpaid_subscription_says_one_thing(user, days, is_refuse
         user.fail(UNPAID)
     user.move_clock(days * DAY)
     page = read_window(user)
-    in_grace = "Your supplier has not extended the license. Renew it to go on using Sketch."
+    in_grace = "The license was not renewed. A payment may be due. Renew it to go on using Sketch."
     assert page.text == (UNPAID.message if is_refused else in_grace)
     assert (page.icon, page.note, page.default) == ("warning", "", Action.RENEW)
     assert facts(page) == {"The program works until:": str(day(30 - days))}

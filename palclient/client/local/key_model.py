@@ -1,12 +1,16 @@
-"""The values of this package. Times are seconds since 1970."""
+"""License keys as they are stored, compared and hidden. Times are seconds since 1970."""
 
 from __future__ import annotations
 
+import re
 from enum import Enum
 from math import inf
 
 from palclient.licenses.versions import version_key
 from palclient.values import Value, field
+
+# To hide a shorter key would also hide parts of ordinary words.
+_SECRET_CHARACTERS = 5
 
 
 class Outcome(Enum):
@@ -92,3 +96,22 @@ class KeptKey(Value):
     def has_brought(self, feature: str) -> bool:
         """Return whether a license of this key has or had a line for the feature."""
         return feature in self.features or any(e.feature == feature for e in self.dated_lines)
+
+
+def hide_key(text: str, key: str) -> str:
+    """Remove a key from a text, also with other capitals or separators, or as part of a URL."""
+    if len(key) < _SECRET_CHARACTERS:
+        return text
+    text, letters = text.replace(key, "***"), _list_letters(key)
+    if len(letters) < _SECRET_CHARACTERS:
+        return text
+    return re.sub(r"(?:%[0-9a-f]{2}|[\W_]){0,9}".join(letters), "***", text, flags=re.IGNORECASE)
+
+
+def is_same_key(first: str, second: str) -> bool:
+    """Return whether two keys differ at most in capitals and separators: ``AB-12``, ``ab 12``."""
+    return _list_letters(first) == _list_letters(second)
+
+
+def _list_letters(key: str) -> list[str]:
+    return re.findall(r"[^\W_]", key.upper()) or [key]

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from math import isfinite
@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Any
 
 from palclient.atomic_write import replace_file
+from palclient.client.local.key_model import KeptKey, Line, Outcome
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import open_when_free
 from palclient.folders import find_state_directory
-from palclient.keys.model import KeptKey, Line, Outcome
 from palclient.licenses import computer
 from palclient.platforms.files import holding_lock, make_private_directory, open_private
 from palclient.values import replace
@@ -33,6 +33,10 @@ FORMAT = 1
 _LIMIT_BYTES = 1 << 20
 _LOCK_LIMIT_S = 15.0
 _DAMAGE = (ValueError, TypeError, LookupError, OverflowError, RecursionError)
+
+# By license file and stored key: that key with the answers that this process could not store.
+# An entry no longer applies once any program has changed the stored key.
+_unstored: dict[tuple[str, KeptKey], KeptKey] = {}
 
 
 def read_keys(license_file: str) -> dict[str, KeptKey]:
@@ -63,6 +67,19 @@ def changing_keys(license_file: str) -> Iterator[dict[str, KeptKey]]:
                 _write(path, keys)
     except OSError as error:
         raise ConfigError(f"{path} cannot be written: {explain(error)}.") from error
+
+
+def change_in_memory(license_file: str, key: str, change: Callable[[KeptKey], KeptKey]) -> None:
+    """Change a key for this process only, until the key file can be written again."""
+    with suppress(ConfigError):
+        if (kept := read_keys(license_file).get(key)) is not None:
+            _unstored[license_file, kept] = change(_unstored.get((license_file, kept), kept))
+
+
+def add_unstored(license_file: str, stored: dict[str, KeptKey]) -> dict[str, KeptKey]:
+    """Apply the changes of `change_in_memory` to ``stored``, and return it."""
+    stored |= {key: _unstored.get((license_file, kept), kept) for key, kept in stored.items()}
+    return stored
 
 
 def _find_file(license_file: str) -> Path:
