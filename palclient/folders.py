@@ -7,11 +7,17 @@ import sys
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
+from types import FrameType
 
 from palclient.errors import ConfigError
 
 USER_DIRECTORY = "config directory of the user"
 SITE_DIRECTORY = "config directory of the site"
+# Tools that may run a script while they remain the module ``__main__`` themselves.
+_SCRIPT_RUNNERS = frozenset(
+    {"cProfile", "profile", "profiling", "trace", "pdb"}
+    | {"kernprof", "memory_profiler", "pprofile", "pyinstrument", "scalene", "yappi"}
+)
 
 
 def is_frozen() -> bool:
@@ -33,9 +39,39 @@ def find_application_directory() -> str | None:
     file = getattr(main, "__file__", None)
     if file is None:
         return None
-    folder: str = os.path.dirname(os.path.realpath(file))
+    module = getattr(getattr(main, "__spec__", None), "name", None) or os.path.basename(file)
+    if module.partition(".")[0] in _SCRIPT_RUNNERS:
+        file = _find_script(file)
+    folder: str = os.path.dirname(
+        os.path.realpath(file) if os.path.isabs(file) else _locate_script(file)
+    )
     # The script may be in a zip file, as that of the one-file tool is.
     return os.path.dirname(folder) if os.path.isfile(folder) else folder
+
+
+@lru_cache(maxsize=1)  # other threads may continue after the script's own code has finished
+def _find_script(runner: str) -> str:
+    """Return the script that a tool such as cProfile runs; the file ``runner`` if there is none."""
+    frame: FrameType | None
+    for innermost in sys._current_frames().values():  # noqa: SLF001 - a documented function
+        frame = innermost
+        while frame is not None:
+            file = frame.f_globals.get("__file__")
+            if frame.f_globals.get("__name__") == "__main__" and file and file != runner:
+                return str(file)
+            frame = frame.f_back
+    return sys.argv[0] if sys.argv and os.path.isfile(sys.argv[0]) else runner
+
+
+@lru_cache(maxsize=1)  # the working directory may change
+def _locate_script(file: str) -> str:
+    """Return the absolute path of a script, which tools such as cProfile leave relative.
+
+    The script may have left its initial working directory. ``python -m`` puts that into
+    ``sys.path``, and shells into ``PWD``.
+    """
+    paths = (os.path.join(each, file) for each in ("", *sys.path, os.environ.get("PWD", "")))
+    return os.path.realpath(next(filter(os.path.isfile, paths), file))
 
 
 def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:

@@ -1,0 +1,49 @@
+"""Under a profiler, tracer or debugger, the INI file is still found beside the script."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.processes import LIMIT_S, clean_environment
+
+SCRIPT = """
+import os, sys, threading
+sys.settrace(None), sys.setprofile(None)  # tracing the imports would be slow
+from palclient import find_servername
+sys.argv.clear()
+os.chdir("..")
+thread = threading.Thread(target=lambda: print("found", find_servername().servername, flush=True))
+thread.start()
+thread.join()
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "cProfile sketch/app.py",
+        "cProfile -m sketch.app",
+        "profile sketch/app.py",
+        "trace --listfuncs sketch/app.py",
+        "pdb -c continue sketch/app.py",
+    ],
+)
+def test_the_file_beside_the_script_is_found(tmp_path, command):
+    (tmp_path / "sketch").mkdir()
+    (tmp_path / "sketch/app.py").write_text(SCRIPT)
+    (tmp_path / "sketch/palclient.ini").write_text("[License]\nSERVERNAME=27000@beside\n")
+    # Only trace removes the initial working directory from sys.path.
+    variables = {"PWD": str(tmp_path)} if command.startswith("trace") else {}
+    result = subprocess.run(
+        [sys.executable, "-W", "ignore", "-m", *command.split()],
+        cwd=tmp_path,
+        env=clean_environment(variables),
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=4 * LIMIT_S,
+        check=False,
+    )
+    assert "found 27000@beside" in result.stdout, result.stderr
