@@ -31,6 +31,7 @@ from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.secrecy import note_path
+from palclient.skipped_files import explain_unusable, warn_of_skipped
 from palclient.text.excerpt import clip, printable
 from palclient.values import Value, field, quoted, replace
 
@@ -54,6 +55,8 @@ _NO = frozenset({"no", "false", "off", "0"})
 
 # The files that this process has saved. A new one may hide the file that an earlier search found.
 saved_files: list[str] = []
+# The TLS settings that this process last got from each user's file, if they turn TLS on.
+user_file_tls: dict[str, TlsSettings] = {}
 
 Surroundings = Environment  # its name in 87c3004
 
@@ -120,6 +123,7 @@ class Config(Value):
         site_file: The path, ``mtime_ns`` and size of the site's file, if its settings count too.
         key_warning: The message in ``ignored`` about an unusable access key; else empty.
         hidden_paths: If the value is from the user's own file: where a file of the site may be.
+        skipped: The user's files that are damaged or inaccessible, as pairs of path and reason.
     """
 
     servername: ServerName
@@ -136,11 +140,12 @@ class Config(Value):
     site_file: tuple[str, int | None, int] | None = field(default=None, repr=False)
     key_warning: str = field(default="", repr=False)
     hidden_paths: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    skipped: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
     def list_warnings(self) -> list[str]:
-        """Return ``warnings`` and ``ignored``, each with its file and line."""
+        """Return ``warnings`` and ``ignored``, each with its file and line, and skipped files."""
         own = (warning.at(self.path) for warning in self.warnings)
-        return list(dict.fromkeys((*own, *self.ignored)))
+        return list(dict.fromkeys((*_describe_skipped(self), *own, *self.ignored)))
 
     def report_ignored(self) -> None:
         """Log each of ``ignored``; without a log handler, issue a ``RuntimeWarning``."""
@@ -181,7 +186,8 @@ def find_servername(
 
     The first of these wins: ``servers``, ``ini``, the variable ``PALCLIENT_SERVERNAME``, the file
     that ``PALCLIENT_INI`` names, and INI files in the directory of the application, in the user's
-    and in the site's configuration directories.
+    and in the site's configuration directories. A user's file that a crash has filled with NUL
+    bytes, or whose folder is not accessible, is skipped with a warning.
 
     Args:
         servers: The value itself.
@@ -222,9 +228,46 @@ def find_servername(
     of_key = document if is_own_key else _choose_document(document, site, INI_KEY)
     key, key_warning = read_access_key(access_key, environment.environ, of_key)
     ignored = (*config.ignored, *ignored, *filter(None, [key_warning]))
-    return replace(
+    tls = _retain_tls(config, tls, is_typed=isinstance(typed, TypedServers))
+    config = replace(
         config, tls=tls, proxy=route, ignored=ignored, access_key=key, key_warning=key_warning
     )
+    if servers is None:
+        for message in _describe_skipped(config):
+            warn_of_skipped(config.skipped[0][0], message)
+    return config
+
+
+def _retain_tls(config: Config, tls: TlsSettings, *, is_typed: bool) -> TlsSettings:
+    """Return the TLS settings to use, so that a skipped file never turns TLS off in this process.
+
+    Typed servers inherit the skipped file's TLS settings. Another file without TLS raises IniError.
+    """
+    for path, why in config.skipped:
+        former = user_file_tls.get(path)
+        if former is None or tls.wanted or tls.source == f"variable {_TLS_VARIABLE}":
+            continue
+        if is_typed:
+            return former
+        raise IniError(
+            f"{why}. {config.path} is not used instead, because that would turn TLS off.",
+            path=path,
+            advice=f"Restore {path}, or save the license server again.",
+        )
+    if config.path and config.source.startswith(USER_DIRECTORY):
+        if tls.wanted:
+            user_file_tls[config.path] = tls
+        else:
+            user_file_tls.pop(config.path, None)
+    return tls
+
+
+def _describe_skipped(config: Config) -> Iterator[str]:
+    """Yield one warning about the files that the search has skipped, if there are any."""
+    if config.skipped:
+        reasons = ". ".join(dict.fromkeys(why for _, why in config.skipped))
+        tls = "" if config.tls.wanted else " With these settings, TLS is off."
+        yield f"{reasons}. Using {config.path or config.source} instead.{tls}"
 
 
 def _refers_to_site(document: IniDocument | None) -> bool:
@@ -346,8 +389,12 @@ def _find(
 ) -> SearchResult:
     trail: list[SearchStep] = []
     if isinstance(servers, TypedServers):
-        document = None if servers.is_alone else _find_replaced(ini, app, ini_names, environment)
-        return _make_config(servers.servername, "the user's input", "", trail, document), document
+        skipped: dict[str, str] = {}
+        document = None
+        if not servers.is_alone:
+            document = _find_replaced(ini, app, ini_names, environment, skipped)
+        config = _make_config(servers.servername, "the user's input", "", trail, document)
+        return replace(config, skipped=tuple(skipped.items())), document
     if servers is not None:
         return _from_argument(servers), None
     if ini is not None:
@@ -363,7 +410,11 @@ def _find(
 
 
 def _find_replaced(
-    ini: object, app: str, ini_names: Iterable[str], environment: Environment
+    ini: object,
+    app: str,
+    ini_names: Iterable[str],
+    environment: Environment,
+    skipped: dict[str, str],
 ) -> IniDocument | None:
     """Return the INI file in force, even if its SERVERNAME is wrong. Raises IniError."""
     if ini is not None:
@@ -372,8 +423,7 @@ def _find_replaced(
         return None
     if path := _read_variable(INI_VARIABLE, environment, []):
         return read_ini(path)
-    folders = (folder for _, folder in _list_directories(app, environment, []))
-    return find_first_document(folders, ini_names)
+    return _read_first(path for _, path in _list_paths(app, ini_names, environment, [], skipped))
 
 
 def _list_bypassed(
@@ -472,27 +522,31 @@ def _from_named_file(path: str, named_by: str, trail: list[SearchStep]) -> Searc
 def _from_directories(
     app: str, names: tuple[str, ...], environment: Environment, trail: list[SearchStep]
 ) -> SearchResult:
-    skipped: IniError | None = None
+    missing: IniError | None = None
     ignored: list[str] = []
-    for what, directory in _list_directories(app, environment, trail):
-        for name in names:
-            path = os.path.join(directory, name)
-            place = f"{what}: {path}"
-            document = _read_if_exists(path, place, trail)
-            if document is None:
-                continue
-            if document.find() is not None:
-                config, _ = _from_document(document, place, trail)
-                if what == USER_DIRECTORY:
-                    config = replace(config, hidden_paths=_list_site_paths(app, names, environment))
-                return replace(config, ignored=(*ignored, *config.ignored)), document
-            ignored += list_unused(document, "the file has no SERVERNAME", environment.environ)
-            skipped = skipped or explain_missing(document)
-            trail.append(SearchStep(place=place, found="has no SERVERNAME"))
-    if skipped is not None:
-        skipped.advice = f"{skipped.advice}\n{_format_trail(trail)}"
-        skipped.reason = "no-server"
-        raise skipped
+    skipped: dict[str, str] = {}
+    for what, path in _list_paths(app, names, environment, trail, skipped):
+        place = f"{what}: {path}"
+        document = _read_if_exists(path, place, trail)
+        if document is None:
+            continue
+        if document.find() is not None:
+            config, _ = _from_document(document, place, trail)
+            if what == USER_DIRECTORY:
+                config = replace(config, hidden_paths=_list_site_paths(app, names, environment))
+            ignored += config.ignored
+            return replace(config, ignored=tuple(ignored), skipped=tuple(skipped.items())), document
+        ignored += list_unused(document, "the file has no SERVERNAME", environment.environ)
+        missing = missing or explain_missing(document)
+        trail.append(SearchStep(place=place, found="has no SERVERNAME"))
+    if skipped:
+        path, why = next(iter(skipped.items()))
+        advice = f"Set SERVERNAME in one of these files, or set {SERVERNAME_VARIABLE}."
+        missing = IniError(f"{why}, and no other file sets SERVERNAME.", path=path, advice=advice)
+    if missing is not None:
+        missing.advice = f"{missing.advice}\n{_format_trail(trail)}"
+        missing.reason = "no-server"
+        raise missing
     # A notebook has no directory of the application, and its user expects the working directory.
     beside = next(filter(os.path.isfile, names), None)
     hint = f'\nThe working directory is not searched: pass ini="{beside}" to use its file.'
@@ -505,6 +559,24 @@ def _from_directories(
             f" variable {SERVERNAME_VARIABLE} to such a value.{hint if beside else ''}"
         ),
     )
+
+
+def _list_paths(
+    app: str,
+    names: Iterable[str],
+    environment: Environment,
+    trail: list[SearchStep],
+    skipped: dict[str, str],
+) -> Iterator[tuple[str, str]]:
+    """Yield each file to try, after its folder's description; add unusable ones to ``skipped``."""
+    for what, directory in _list_directories(app, environment, trail):
+        for name in names:
+            path = os.path.join(directory, name)
+            if what == USER_DIRECTORY and (why := explain_unusable(path)):
+                skipped[path] = why
+                trail.append(SearchStep(place=f"{what}: {path}", found=f"skipped. {why}"))
+            else:
+                yield what, path
 
 
 def _list_directories(

@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterable
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import cast
 
@@ -24,6 +25,7 @@ from palclient.config import (
     find_site_document,
     list_own_settings,
     saved_files,
+    user_file_tls,
 )
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
@@ -33,10 +35,11 @@ from palclient.formats.ini import IniDocument, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.platforms.files import restrict
-from palclient.redirect.edit import EditRequest, plan_edit, plan_new_file
+from palclient.redirect.edit import EditRequest, plan_edit
 from palclient.redirect.results import FileChange, Status, spliced
+from palclient.skipped_files import explain_unusable, read_if_zero_filled
 from palclient.text.lexical import QUOTES
-from palclient.values import quoted
+from palclient.values import quoted, replace
 
 SECTION = "License"
 _LINE_END = r"\r\n|\r|\n"
@@ -48,7 +51,8 @@ def save_servername(
     """Make ``value`` the SERVERNAME of this user. Blocks while it reads and writes files.
 
     The user's INI file is created, or changed in one step and in no other byte. If it thereby hides
-    a file of the site, the other settings of that file stay in force.
+    a file of the site, the other settings of that file stay in force. A file that a crash has
+    filled with NUL bytes is replaced; a copy is kept, with ``.damaged`` added to its name.
 
     Args:
         value: ``port@host``, or three of them separated by commas.
@@ -135,7 +139,8 @@ def find_user_file(app: str, names: tuple[str, ...]) -> Path:
             path=outranking,
             reason="outranked",
         )
-    if (document := find_first_document([folder], names)) and document.path:
+    usable = [name for name in names if not explain_unusable(str(Path(folder, name)))]
+    if (document := find_first_document([folder], usable)) and document.path:
         return Path(document.path)
     return next(filter(os.path.lexists, paths), paths[-1])
 
@@ -155,19 +160,24 @@ def _find_outranking(names: tuple[str, ...], environment: Environment) -> tuple[
 def _write(path: Path, typed: TypedServers, site: IniDocument | None) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     is_new = not os.path.lexists(path)
-    before = read_ini(b"" if is_new else path)
-    request = EditRequest(to=typed.servername, add=SECTION, with_diff=False)
-    change = (plan_new_file if is_new else plan_edit)(str(path), request)
-    if isinstance(change, FileChange):
-        content = spliced(before.raw, change.splices)
-    elif change.status is Status.RIGHT:
-        content = before.raw
+    damaged = None if is_new else read_if_zero_filled(str(path))
+    before = read_ini(b"" if is_new or damaged else path)
+    if is_new or damaged:
+        content = f"[{SECTION}]{os.linesep}SERVERNAME={typed.servername}{os.linesep}".encode()
     else:
-        raise _explain_failure(path, change.reason)
-    for name, value in _list_settings(typed, before, site).items():
+        content = _edit_servername(path, before, typed.servername)
+    # The replacement of a damaged file must not turn off the TLS that this process got from it.
+    tls = user_file_tls.get(str(path)) if damaged else None
+    settings = _list_settings(replace(typed, tls=True) if tls else typed, before, site)
+    if tls and tls.ca_file and tls.ca_source == str(path):
+        # `_set` writes one byte per character.
+        settings["CAFILE"] = os.fsencode(tls.ca_file).decode("latin-1")
+    for name, value in settings.items():
         content = _set(content, name, value)
     if content == before.raw:
         return
+    if damaged:
+        _keep_copy(path, damaged)
     if is_new and typed.access_key is None:
         create_file(str(path), content)
         return
@@ -177,6 +187,25 @@ def _write(path: Path, typed: TypedServers, site: IniDocument | None) -> None:
         # Before the key is in the file; its replacement keeps the permissions.
         restrict(path)
     replace_file(str(path), content)
+
+
+def _edit_servername(path: Path, before: IniDocument, servername: ServerName) -> bytes:
+    change = plan_edit(str(path), EditRequest(to=servername, add=SECTION, with_diff=False))
+    if isinstance(change, FileChange):
+        return spliced(before.raw, change.splices)
+    if change.status is not Status.RIGHT:
+        raise _explain_failure(path, change.reason)
+    return before.raw
+
+
+def _keep_copy(path: Path, content: bytes) -> None:
+    """Store the content of a damaged file beside it, without overwriting an earlier copy."""
+    names = (f"{path}.damaged{number or ''}" for number in count())
+    name = next(each for each in names if not os.path.lexists(each))
+    create_file(name, b"")
+    # It may contain part of an access key.
+    restrict(Path(name))
+    replace_file(name, content)
 
 
 def _list_settings(

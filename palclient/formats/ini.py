@@ -192,6 +192,11 @@ def read_ini(source: Source) -> IniDocument:
     return IniDocument(raw=raw, encoding=encoding, path=path, mtime_ns=mtime_ns, text=text)
 
 
+def read_ini_bytes(path: str) -> bytes:
+    """Return the content of an INI file without decoding it. Raises IniError."""
+    return read_source(path, _INI)[0]
+
+
 def _refuse_encoding(raw: bytes, encoding: str, path: str | None) -> None:
     """Raise ``IniError`` for content that is not an INI file in a known encoding (I3)."""
     what = None
