@@ -79,6 +79,8 @@ def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeyp
     shop = example.Shop(database, local_license.key)
     for sale in facts["sales"].values():
         assert sale.items() <= json.loads(shop.show(sale["key"])).items()
+    last_asked = json.loads(shop.show(facts["sales"]["subscription"]["key"]))["last_asked"]
+    assert last_asked.get(A) == (None if commit == "4c794396" else str(today - timedelta(1)))
 
     def activate(shop, name, computer):
         text = shop.activate_online(facts["sales"][name]["key"], computer)
@@ -100,4 +102,5 @@ def test_the_stored_subscriptions_go_on(commit, local_license, tmp_path, monkeyp
     old = runpy.run_path(str(examples(commit) / "shop.py"))["Shop"]
     monkeypatch.setitem(old.show.__globals__, "_today", lambda: today)
     assert activate(old(database, local_license.key), "sale", A) == bought
-    assert activate(old(database, local_license.key), "subscription", B)[0] == "1.0"
+    version = "1.0" if commit == "4c794396" else example.ALL_VERSIONS
+    assert activate(old(database, local_license.key), "subscription", B)[0] == version

@@ -48,9 +48,12 @@ class Subscriber:
         found = json.loads(released(self._commit).run("kept_keys", *arguments))
         return Path(found["path"]), found["outcomes"]
 
-    def place_keys(self):
-        """Give the stored file the name that the release gives it in this folder."""
-        return Path("keys.json").rename(self.run_release()[0])
+    def place_keys(self, stem="keys"):
+        """Give the stored files the names that the release gives them in this folder."""
+        path = self.run_release()[0]
+        for stored in (Path(f"{stem}.json"), *Path().glob(f"{stem}.notes")):
+            stored.rename(path.with_suffix(stored.suffix))
+        return path
 
     def issue(self, feature):
         """Return a license for 30 days."""
@@ -115,6 +118,53 @@ def test_the_releases_call_of_the_shop_counts_for_its_day(user):
         user.go_to(day)
         palclient.renew_license(product=user.product("ACCEPTED"), **given)
         assert len(user.calls) == calls
+
+
+since_0_6_0 = pytest.mark.parametrize("user", KEY_RELEASES[1:], indirect=True)
+
+
+@since_0_6_0
+@pytest.mark.parametrize("has_notes", [True, False])
+def test_the_key_notes_decide_when_the_shop_is_called(user, has_notes):
+    """Unreadable notes count as missing, so each result must differ from that without notes."""
+    Path("noted.lic").replace("license.lic")
+    notes = user.place_keys("noted").with_suffix(".notes")
+    if not has_notes:
+        notes.unlink()
+
+    def refuse(key, _computer_id):
+        user.calls.append(key)
+        raise palclient.ActivationRefused("Canceled.")
+
+    def is_called(name, *days):
+        product = palclient.Product(name, activate=refuse, renews=True)
+        for day in days:
+            user.go_to(day)
+            user.calls.clear()
+            palclient.renew_license(
+                product=product, license_file="license.lic", publisher_keys=user.keys
+            )
+        return user.calls == [f"KEY-OF-{name}"]
+
+    ten_minutes = 600 / DAY_S
+    effects = {
+        "purchase_at": is_called("PAYING", ten_minutes),
+        "failures": not is_called("FAILING", ten_minutes),
+        "products": is_called("SHARED", 2),
+        "dated_lines": is_called("LAPSED", 4, 4.1),
+        "refused_since": not is_called("CANCELED", 125, 127),
+    }
+    assert effects == dict.fromkeys(effects, has_notes)
+
+
+@since_0_6_0
+def test_a_subscription_license_covers_any_later_version(user):
+    given = {"license_file": "all-versions.lic", "publisher_keys": user.keys}
+    with (
+        palclient.Client(**given, ini_names=["none.ini"]) as client,
+        client.checkout("SKETCH", version="2099.12") as lease,
+    ):
+        assert (lease.is_local, lease.license_expires) == (True, user.today + timedelta(30))
 
 
 @needs_linux("flock")

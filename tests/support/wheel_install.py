@@ -37,7 +37,7 @@ class Installed:
         """The site-packages folder."""
         return next(self.path.glob("**/site-packages"))
 
-    def run(self, *command: str | Path) -> str:
+    def run(self, *command: str | Path, limit_s: float = 60) -> str:
         """Run ``command`` outside the repository; return its stdout.
 
         It must succeed and print nothing to stderr.
@@ -54,7 +54,7 @@ class Installed:
             capture_output=True,
             text=True,
             check=False,
-            timeout=30,
+            timeout=limit_s,
         )
         assert (done.returncode, done.stderr) == (0, ""), (
             f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"

@@ -8,14 +8,19 @@ import json
 import sys
 
 import palclient
-from palclient.dialog import kept_keys
-from palclient.dialog.shop import Shop
 from palclient.platforms import machine
+
+if palclient.__version__ == "0.5.0":
+    from palclient.dialog import kept_keys
+    from palclient.dialog.shop import Shop as Keyring
+else:
+    from palclient.keys import kept_keys
+    from palclient.keys.keyring import Keyring
 
 license_file, uuid, *deactivated = sys.argv[1:]
 machine.read_firmware_uuid = uuid.__str__
 for feature in deactivated:
     product = palclient.Product(feature, activate=print, deactivate=lambda *_: None)
-    Shop(product, license_file, (), feature, "1.0").deactivate()
+    Keyring(product, license_file, (), feature, "1.0").deactivate()
 outcomes = {key: each.outcome.value for key, each in kept_keys.read_keys(license_file).items()}
 json.dump({"path": str(kept_keys._find_file(license_file)), "outcomes": outcomes}, sys.stdout)

@@ -11,11 +11,12 @@ import sys
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import patch
 
 import palclient
 from examples import shop as example
 from palclient.cli import main
-from palclient.dialog.shop import Shop
+from palclient.keys.keyring import Keyring
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses import computer
 from palclient.platforms import machine
@@ -37,30 +38,59 @@ def issue(name, days):
     return issue_license(publisher, vendor="stored", features=sold, hostid=palclient.computer_id())
 
 
+def refuse():
+    raise palclient.ActivationRefused("Die Karte ist abgelaufen.")
+
+
+def fail():
+    raise OSError("Network is unreachable")
+
+
+def activate(license_file, name, *renewals, product="", add_on="", days_apart=0):
+    """Activate the key of a feature, and renew it once with each of these responses."""
+    responses = [lambda: issue(name, 30) + add_on, *renewals]
+    sold = palclient.Product(product or name, activate=lambda *_: responses.pop(0)(), renews=True)
+    keyring = Keyring(sold, license_file, (bytes.fromhex(publisher.public),), name, "1.0")
+    keyring.activate(f"KEY-OF-{name}")
+    for number, _ in enumerate(renewals, 1):
+        now = time.time() + number * days_apart * 86_400
+        with patch("palclient.client.wall_clock.read_clock", return_value=now):
+            keyring.renew_now()
+    assert not responses
+    return keyring
+
+
+def move_key_files(stem):
+    """Give them a fixed name; their own depends on the folder of the license file."""
+    (kept,) = Path("home/palclient/keys").glob("*.json")
+    kept.with_suffix(".notes").rename(f"{stem}.notes")
+    kept.rename(f"{stem}.json")
+
+
+def notes():
+    """One key for each member of the key notes."""
+    activate("noted.lic", "SHARED")
+    activate("noted.lic", "SHARED", product="OTHER")
+    activate("noted.lic", "FAILING", *[fail] * 7)
+    activate("noted.lic", "PAYING").note_purchase(time.time())
+    activate("noted.lic", "CANCELED", refuse, refuse, days_apart=30)
+    activate(
+        "noted.lic", "LAPSED", lambda: issue("LAPSED", 31), add_on=issue("ADDON", 0), days_apart=2
+    )
+    move_key_files("noted")
+
+
 def keys():
     """Four keys, each for a feature of its own, whose renewals have had the four outcomes."""
-
-    def refuse():
-        raise palclient.ActivationRefused("Die Karte ist abgelaufen.")
-
-    def fail():
-        raise OSError("Network is unreachable")
-
     for name, renew in (
         ("ACCEPTED", lambda: issue("ACCEPTED", 31)),
         ("REFUSED", refuse),
         ("UNREACHABLE", fail),
         ("UNUSABLE", lambda: issue("UNUSABLE", 31).replace("1.0", "2.0")),
     ):
-        answers = [lambda name=name: issue(name, 30), renew]
-        product = palclient.Product(name, activate=lambda *_, a=answers: a.pop(0)(), renews=True)
-        shop = Shop(product, "license.lic", (bytes.fromhex(publisher.public),), name, "1.0")
-        shop.activate(f"KEY-OF-{name}")
-        shop.renew(shop.claim_attempt())
-        assert shop.kept.outcome.name == name
-    # Its name depends on the folder of the license file.
-    (kept,) = Path("home/palclient/keys").glob("*.json")
-    kept.rename("keys.json")
+        (kept,) = activate("license.lic", name, renew).read()
+        assert kept.outcome.name == name
+    move_key_files("keys")
 
 
 def trial():
@@ -100,11 +130,14 @@ def sales():
         shop.activate_online(sold["subscription"], computer_id)
         leave(sold["subscription"], computer_id)
     shop.activate_online(sold["subscription"], a)
+    own = shop.subscribe("20", "Example Ltd", 1, today + timedelta(90))
+    Path("all-versions.lic").write_text(shop.activate_online(own, palclient.computer_id()))
     shop.block(sold["blocked"])
     facts["sales"] = {name: json.loads(shop.show(key)) for name, key in sold.items()}
 
 
 keys()
+notes()
 trial()
 copy_of_a_license()
 sales()

@@ -1,0 +1,34 @@
+"""An application and three servers that run from the installed wheel, outside the repository."""
+# ruff: noqa: F811 - fixtures
+
+from tests.support.etcd.embedded import OwnTriad, wait_until_whole
+from tests.support.wheel_install import install, wheel  # noqa: F401 - a fixture
+
+APPLICATION = """
+import os, signal, sys
+import palclient
+
+assert palclient.__file__.startswith(sys.prefix)
+with palclient.checkout("F") as lease:
+    term, grant = lease.term, lease.grant.seq
+    os.kill({pids}[lease.master.port], signal.SIGKILL)
+    assert not lease.wait_lost(lease.expires_in() + 1)
+    print(lease.valid, lease.term > term, lease.grant.seq == grant)
+"""
+
+
+def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
+    installed = install(wheel, frozenset({"", "server"}), tmp_path)
+    with OwnTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
+        for node in triad.nodes:
+            node.command[0] = installed.programs / "python"
+        triad.start()
+        wait_until_whole(triad)
+        servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
+        (installed.elsewhere / "palclient.ini").write_text(f"[License]\nSERVERNAME={servers}\n")
+        pids = {node.port: node.pid for node in triad.nodes}
+        (installed.elsewhere / "app.py").write_text(APPLICATION.format(pids=pids))
+        output = installed.run(installed.programs / "python", "app.py", limit_s=120)
+        assert output == "True True True\n"
+        assert sum(node.is_running for node in triad.nodes) == 2
+        assert triad.pool()["in_use"] == 0
