@@ -155,20 +155,23 @@ def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert
     # A machine that has not served in a triad yet is checked while the old single server still
     # runs, and must not fail the check for that.
     if files.license.is_triad and use.recent_triad and not judged.hold:
-        judged = judged._replace(hold=_ask_partners(files))
+        judged = judged._replace(hold=_ask_partners(files, settings.state_dir))
     # A start does not refuse harmful files. It warns of them.
     return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)
 
 
-def _ask_partners(files: Files) -> str:
+def _ask_partners(files: Files, folder: Path) -> str:
     """Return why the triad of this license would elect no master; empty if it would elect one."""
     import asyncio
 
-    from palserver.site.server_memory import list_lines
+    from palserver.serving.folder_traces import read_triad_cluster
+    from palserver.site.server_memory import Line
     from palserver.site.status_request import ask_servers
     from palserver.triad.alerts import explain_lone
-    from palserver.triad.lone_servers import find_awaited
+    from palserver.triad.lone_servers import find_awaited, is_unrelated
 
-    _, *partners = (each.address for each in list_lines(files.license.servers, files.server))
+    partners = {Line.of(e).address: e for e in files.license.servers if e != files.server}
     answers = asyncio.run(ask_servers(partners, has_tls=files.tls is not None))
-    return explain_lone(find_awaited(answers, files.features))
+    cluster = read_triad_cluster(folder)
+    related = [e for e in answers if not is_unrelated(e, partners[e.address], cluster)]
+    return explain_lone(find_awaited(related, files.features))

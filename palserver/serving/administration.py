@@ -160,7 +160,10 @@ class Administration:
             node.settings = files.settings
             node.configure(files)
             self._reread_warnings.adopt(files, denied, is_forced=force)
-            judged.warnings.extend(self.former.adopt(files, is_forced=force))
+            # These are reported with the node's alerts, unless this reread dismisses them.
+            standing = {alert.text for alert in node.notices.get("former", ())}
+            warnings = [text for text in judged.warnings if text not in standing]
+            judged = judged._replace(warnings=warnings + self.former.adopt(files, is_forced=force))
             self.change_warnings.adopt(before, self.disk.served, is_forced=force)
             self._publish_warnings()
         if force and not node.hold_cause:

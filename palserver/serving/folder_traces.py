@@ -3,6 +3,9 @@
 Releases up to 0.5.0 wrote no ``servers.json``. Their partners are taken from the traces that they
 have left: the seat table, the configuration of the etcd member, and the log. A wrong guess does no
 harm, since a server counts only if it answers with the seats of this folder.
+
+Releases up to 0.6.0 wrote no ``waits.json``. Whether a wait has ended then follows from the SERVER
+lines that were last served. ``servers.json`` cannot tell, since a waiting server writes it too.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import shutil
 import sqlite3
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -22,6 +26,7 @@ from urllib.parse import unquote, urlsplit
 from palserver.model.addresses import named
 from palserver.site.etcd_choice import MEMBER_FOLDER, SEATS_FILE
 from palserver.site.loaded_files import Files
+from palserver.site.served_memory import ServedMemory
 from palserver.site.server_memory import ServerMemory, list_lines, read_memory
 from palserver.state.json_file import read_json
 from palserver.store import seat_file
@@ -37,29 +42,86 @@ _match_hostid = re.compile(r"(?:[0-9a-f]{8,}|any|.*[= ].*)").fullmatch
 
 def recall_servers(folder: Path, files: Files, wall_s: float) -> ServerMemory:
     """Return what the folder remembers after a start with these files. Writes nothing."""
-    stored = read_memory(folder)
+    stored = read_memory(folder, partial(_infer_awaited, folder, files))
     lines = list_lines(files.license.servers, files.server)
-    was_single = len(stored.lines) == 1 and not stored.former
+    was_single = len(stored.lines) == 1 and not stored.awaited
     if [*stored.lines] == lines and not was_single:
         return stored
     meta = _read_table_facts(folder / SEATS_FILE)
     memory = stored.with_lines(lines, wall_s)
-    # The second case is a single server that has grown to three under an earlier release.
-    if not stored.lines or (meta and was_single):
+    # After a downgrade to 0.5.0, the site may have grown or shrunk without updating servers.json.
+    has_grown = was_single and meta
+    has_shrunk = len(stored.lines) > 1 and not meta and _read_single_cluster(folder)
+    if has_shrunk and [stored.lines[0].address] == [each.address for each in lines]:
+        memory = memory.after_serving()
+    elif has_grown or not stored.lines:
         memory = _add_traces(memory, folder, meta, wall_s)
+        if _is_table_of(meta, files):
+            memory = memory.after_serving()
     if memory is stored or not memory.former:
         return memory
-    cluster = meta.get("cluster") or _query(folder / seat_file.NAME, "SELECT id FROM cluster")
+    cluster = meta.get("cluster") or _read_single_cluster(folder)
     return replace(memory, cluster=str(cluster or stored.cluster))
+
+
+def read_triad_cluster(folder: Path) -> str:
+    """Return the cluster ID in a triad member's state folder; empty if it has none."""
+    return str(_read_table_facts(folder / SEATS_FILE).get("cluster", ""))
+
+
+def _read_single_cluster(folder: Path) -> str:
+    return str(_query(folder / seat_file.NAME, "SELECT id FROM cluster") or "")
+
+
+def _infer_awaited(folder: Path, files: Files, stored: ServerMemory) -> set[str]:
+    """Return the former servers in a folder of 0.6.0 whose wait has not ended."""
+    meta = _read_table_facts(folder / SEATS_FILE)
+    served = _list_last_served(folder)
+    # A forced reread writes served.json even during a wait. But a single server that has really
+    # served has also taken over the triad's table.
+    is_table_pending = len(stored.lines) == 1 and meta
+    has_served = served == {each.address for each in stored.lines} and not is_table_pending
+    left = served.intersection(stored.former)
+    if _is_table_of(meta, files):
+        return set()
+    if left or has_served:
+        return left
+    return {*stored.former} - {*stored.only_as_triad}
+
+
+def _list_last_served(folder: Path) -> set[str]:
+    """Return the ``port@host`` of each SERVER line in ``served.json``."""
+    last = ServedMemory(folder).last
+    if last is None:
+        return set()
+    names = last.served.servers.lower()
+    if "@this_host" in names and (hosts := _find_own_hosts(_read_log(folder))):
+        names = names.replace("@this_host", f"@{hosts[-1].lower()}")
+    return {*names.split(",")}
+
+
+def _is_table_of(meta: dict[str, Any], files: Files) -> bool:
+    """Whether the last master of a triad's table had the SERVER lines of these files."""
+    if not files.license.is_triad:
+        return False
+    # A single server need not load the etcd client.
+    from palserver.triad.configuration import presence_of
+
+    return {*meta.get("servers", ())} == {*presence_of(files).servers}
+
+
+def _read_log(folder: Path) -> str:
+    log = ""
+    for name in ("debug.log.1", "debug.log"):
+        with suppress(OSError):
+            log += (folder / name).read_text("utf-8", "replace")
+    return log
 
 
 def _add_traces(
     memory: ServerMemory, folder: Path, meta: dict[str, Any], wall_s: float
 ) -> ServerMemory:
-    log = ""
-    for name in ("debug.log.1", "debug.log"):
-        with suppress(OSError):
-            log += (folder / name).read_text("utf-8", "replace")
+    log = _read_log(folder)
     found = set[str]()
     doubtful = set[str]()
     if meta:
@@ -68,14 +130,14 @@ def _add_traces(
         for host, port in zip(_find_own_hosts(log)[-1:], _find_own_ports(log)[-1:], strict=False):
             found.add(named((host.lower(), int(port))))
         # This server has left a triad under an earlier release. A partner may since have served a
-        # license of its own, and the upgrade must not stop that.
+        # license of its own, which is no reason for a warning.
         doubtful = _guess_triad(folder, _read_table_facts(folder / f"{SEATS_FILE}.old"), log)
     former = [each for each in sorted(found | doubtful) if not _is_named(each, memory)]
     return replace(
         memory,
         former={**dict.fromkeys(former, wall_s), **memory.former},
         only_as_triad=tuple(each for each in former if each not in found),
-    )
+    ).awaiting(found)
 
 
 def _is_named(address: str, memory: ServerMemory) -> bool:

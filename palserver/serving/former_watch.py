@@ -1,4 +1,4 @@
-"""Keep asking the former servers of a state folder, and hold this server back while they serve.
+"""Keep asking the former servers of a state folder, and wait or warn while they serve.
 
 `site.former_servers` has the rules, and `site.server_memory` says which servers are asked.
 """
@@ -36,25 +36,25 @@ log = logging.getLogger("palserver")
 
 
 class FormerWatch:
-    """Holds a server back from its start until its former servers, if it has any, were asked.
+    """Holds a server back from its start until the former servers that it awaits were asked.
 
     Attributes:
         memory: What the state folder remembers.
-        others: The latest answers.
         has_asked: Set when it is known whether the server may begin.
     """
 
     def __init__(self, node: Node, memory: ServerMemory) -> None:
         self._node = node
-        self._hold = Hold(clock.elapsed_s())
+        self._hold = Hold(memory, clock.elapsed_s())
         self._seen_at = clock.elapsed_s()
         self._answers: Sequence[Status] = ()
-        self.memory = read_memory(node.settings.state_dir)
-        self.others = Others()
+        self.memory = ServerMemory()
+        self._overtaken: dict[str, int] = {}
         self.has_asked = asyncio.Event()
         self._remember(memory)
-        if memory.former:
-            names = some_of([*memory.former])
+        node.on_state = self._note_state
+        if memory.awaited:
+            names = some_of(sorted(memory.awaited))
             node.hold_back(f"This server first asks whether its seats are still served by {names}.")
         else:
             self.has_asked.set()
@@ -89,11 +89,16 @@ class FormerWatch:
 
         With ``is_forced``, the administrator says that the servers for which this one holds back
         have licenses of their own. That cannot be true of a triad whose license names this server.
+        It also dismisses the warning about former servers that serve beside this one.
         """
         memory = self._with_files(files)
         if memory.lines != self.memory.lines:
             self._seen_at = clock.elapsed_s()
         warnings = []
+        if is_forced:
+            for each in self._hold.others.competing:
+                log.warning("Forced: the warning about %s is dismissed.", each.node)
+                memory = replace(memory, dismissed=memory.dismissed | {each.address})
         if is_forced and (held := self._hold.waits_for):
             own = [each for each in held if not names_this_server(memory, each)]
             for each in own:
@@ -123,44 +128,61 @@ class FormerWatch:
             node=node.name.lower(),
             incarnation=node.incarnation,
             cluster=node.store.view().cluster,
-            master=node.name.lower() if node.master else "",
         )
+
+    def _note_state(self) -> None:
+        """End all waits as soon as this server is in production, before it grants a seat."""
+        if self.memory.awaited and self._node.is_in_production():
+            self._remember(self.memory.after_serving())
+            self._follow(self._answers)
 
     def _follow(self, answers: Sequence[Status]) -> None:
         node = self._node
         # A reread may have changed the former servers while they were asked.
         self._answers = [each for each in answers if each.address in self.memory.former]
-        self.others = sort_answers(self._own_status(node.files), self.memory, self._answers)
-        running = self.others.running
-        memory = self.memory.without([each.address for each in self.others.returned])
+        own = self._own_status(node.files)
+        memory = self._hold.update(own, self.memory, self._answers, clock.elapsed_s())
+        others = self._hold.others
+        running = others.running
         memory = memory.after_asking([each.address for each in running], clock.wall_s())
-        terms = [each.term for each in running if each.term <= 2 * CLOCK_TERMS_LIMIT]
-        term = max([memory.term, *terms])
-        # Programs that a former server has served would refuse this server with a lower term. In
-        # its next term, a single server goes beyond the remembered one.
-        master = None if node.files.license.is_triad else node.master
-        if master and term > max(memory.term, master.term):
-            master.end()
-        self._remember(replace(memory, term=term))
+        newer = [each for each in running if memory.term < each.term <= 2 * CLOCK_TERMS_LIMIT]
+        self._remember(replace(memory, term=max([memory.term, *(each.term for each in newer)])))
+        for each in newer:
+            self._overtake(each)
         if running:
             self._seen_at = clock.elapsed_s()
-        self._hold.update(self.others, clock.elapsed_s())
-        self._hold.keep_only(memory.former)
         cause = explain_hold(self._hold.waits_for)
         texts = [cause] if cause else []
         if running and not cause:
             served = Served.of(node.files)
-            texts = judge_change(None, served, Use(), self.others, clock.wall_s()).warnings
+            texts = judge_change(None, served, Use(), others, clock.wall_s()).warnings
         node.notices["former"] = [Alert(kind="triad", text=text) for text in texts]
         node.hold_back(cause)
         self.has_asked.set()
+
+    def _overtake(self, other: Status) -> None:
+        """Make a single server begin a term above that of a former server, if necessary.
+
+        Clients that have seen the other server's term reject a master with a lower one, and trust
+        neither of two masters with the same term.
+        """
+        master = self._node.master
+        if not master or master.is_read_only or self._node.files.license.is_triad:
+            return
+        is_ahead = other.term > master.term or (other.is_master and other.term == master.term)
+        # Two single servers that are each other's former server would outbid each other forever.
+        is_repeated = (
+            len(other.triad) == 1 and self._overtaken.get(other.address) == other.incarnation
+        )
+        if is_ahead and not is_repeated:
+            self._overtaken[other.address] = other.incarnation
+            master.end()
 
     def _remember(self, memory: ServerMemory) -> None:
         if memory != self.memory:
             self.memory = memory
             write_memory(self._node.settings.state_dir, memory)
-        names = [*memory.former, *(each.node for each in self.others.running)]
-        self._node.gives_way_to = sorted({*names}) if memory.former else []
+        self._node.gives_way_to = self._hold.gives_way_to
 
 
 def ask_before_start(folder: Path, files: Files, *, is_running: bool) -> Others:

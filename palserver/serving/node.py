@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, replace
 from itertools import count
 from typing import Any
@@ -72,6 +72,7 @@ class Node:
         denials: Since the start, by feature and problem. Unknown features have an empty name.
         hold_cause: Why this server must grant no seat, whatever its store says; see `hold_back`.
         gives_way_to: The servers for which it would hold back, for the status reply.
+        on_state: Called whenever `state` may have changed.
     """
 
     storing_s = 0.0
@@ -102,6 +103,7 @@ class Node:
         self._is_stopping = False
         self.hold_cause = ""
         self.gives_way_to: Sequence[str] = ()
+        self.on_state: Callable[[], None] = lambda: None
         self._may_lead = asyncio.Event()
         self._may_lead.set()
         self._parked = ParkedRequests()
@@ -214,6 +216,7 @@ class Node:
 
     def _follow_store(self) -> None:
         """Serve the parked requests if this server is master; else answer those that are due."""
+        self.on_state()
         now = clock.elapsed_s()
         master = self.master
         if master:
@@ -300,6 +303,10 @@ class Node:
             return "electing"
         return "standby" if self.store.view().is_ready and not self.hold_cause else "starting"
 
+    def is_in_production(self) -> bool:
+        """Whether this server is master or standby with its current SERVER lines."""
+        return self.state() in {"master", "standby"}
+
     def is_store_late(self) -> bool:
         """Whether clients must be held back, so that the store gets the time to keep its term."""
         return False
@@ -350,7 +357,7 @@ class Node:
     def _status(self) -> dict[str, object]:
         view = self.store.view()
         master = self.files.role if self.master else self._hint().master
-        gives_way_to = [*self.gives_way_to, *view.gives_way_to]
+        gives_way_to = [*self.gives_way_to, *(() if self.master else view.gives_way_to)]
         return {
             "state": self.state(),
             "quorum": self._hint().quorum,
@@ -369,6 +376,7 @@ class Node:
             "warnings": [asdict(alert) for alert in self.alerts()],
             **({"advice": list(view.advice)} if view.advice else {}),
             **({"gives_way_to": gives_way_to} if gives_way_to else {}),
+            **({} if self.files.license.is_triad else {"hostid": self.files.server.hostid}),
         }
 
     def _publish(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:

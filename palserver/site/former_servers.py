@@ -1,13 +1,14 @@
 """Decide from the answers of former servers whether this server may grant seats. No I/O.
 
 `server_memory` says which servers are former ones. Example: lic1 has served in a triad with lic2
-and lic3, and starts with a license for one server. While lic2 answers as master, lic1 *holds back*:
-it grants nothing. When lic2 is stopped, lic3 answers that it has no quorum, and lic1 begins to
-grant seats. If lic2 comes back later, lic1 holds back again.
+and lic3, and starts with a license for one server. While lic2 responds as master, lic1 *holds
+back*: it grants nothing. When lic2 is stopped, lic3 loses its quorum, and lic1 begins to serve.
 
-Two servers cannot hold back for each other for ever. A server that holds back does not report
-itself as master, and the wait for former servers without a master ends after about one failover
-time.
+That ends the wait for good, because lic1 is now the server in production. If it stopped whenever a
+retired machine was powered on, all users would lose their seats. From then on it only warns.
+
+Two servers cannot wait for each other forever. A server that holds back does not report itself as
+master, and the wait for former servers without a master ends after about one failover time.
 """
 
 from __future__ import annotations
@@ -29,6 +30,12 @@ That master may only be restarting.
 ELECTION_S = 10.0
 """How much longer than their failover time a server waits for former servers to elect a master."""
 
+LATE_NETWORK_S = 60.0
+"""How long into its first run a single server still stops for a triad that names it.
+
+At boot the network may come up after the server, so that a running triad seems to be down.
+"""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
@@ -40,8 +47,10 @@ class Status:
         triad: The servers of its license; one name for a single server.
         master: The name of the master that it knows, which may be its own name; empty if it knows
             none.
-        gives_way_to: The names of its former servers. It holds back while one of them grants seats.
+        gives_way_to: The servers for which it would still hold back.
         features: The features for which it has a valid license; None if that is unknown.
+        hostid: The host ID on a single server's SERVER line; empty if unknown.
+        key: The public key on that line; empty if unknown.
     """
 
     address: str = ""
@@ -55,6 +64,8 @@ class Status:
     failover_s: float = 0.0
     gives_way_to: Collection[str] = ()
     features: Collection[str] | None = None
+    hostid: str = ""
+    key: str = ""
 
     @property
     def is_master(self) -> bool:
@@ -75,17 +86,22 @@ class Others(NamedTuple):
             grants nothing.
         returned: The answers that came from this server itself, or from a server of its present
             triad. These are not former servers after all, and need not be asked again.
+        competing: The servers that grant the same seats, but for which the wait has ended. They
+            only cause a warning.
+        dismissed: The servers whose warning the administrator has dismissed.
     """
 
     serving: Sequence[Status] = ()
     starting: Sequence[Status] = ()
     idle: Sequence[Status] = ()
     returned: Sequence[Status] = ()
+    competing: Sequence[Status] = ()
+    dismissed: Sequence[Status] = ()
 
     @property
     def running(self) -> list[Status]:
         """All former servers that run and are licensed for the same seats as this server."""
-        return [*self.serving, *self.starting, *self.idle]
+        return [*self.serving, *self.starting, *self.idle, *self.competing, *self.dismissed]
 
 
 def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -> Others:
@@ -96,19 +112,25 @@ def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -
     """
     returned = [each for each in answers if _is_self_or_partner(own, each)]
     running = [e for e in answers if e not in returned and _has_same_seats(own, memory, e)]
-    serving, starting, idle = [], [], []
+    serving, starting, idle, competing, dismissed = [], [], [], [], []
     for each in running:
+        is_awaited = each.address in memory.awaited
+        if each.address in memory.dismissed:
+            dismissed.append(each)
         # Two triads with two servers in common are one triad in which a machine is being replaced.
         # Its etcd allows one master.
-        if _count_common(own, each) > 1:
+        elif _count_common(own, each) > 1:
             idle.append(each)
         elif _serves(own, each, running):
-            serving.append(each)
-        elif _may_start(own, each, running) and not _holds_back_for(own, memory, each):
+            if is_awaited:
+                serving.append(each)
+            else:
+                competing.append(each)
+        elif is_awaited and _may_start(own, each, running):
             starting.append(each)
         else:
             idle.append(each)
-    return Others(serving, starting, idle, returned)
+    return Others(serving, starting, idle, returned, competing, dismissed)
 
 
 def names_this_server(memory: ServerMemory, other: Status) -> bool:
@@ -146,12 +168,12 @@ def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
 
 def _serves(own: Status, other: Status, running: Sequence[Status]) -> bool:
     if other.is_master:
-        # If two masters both gave way, both would stop, then both begin again, and so on.
-        return not (own.is_master and own.node in other.gives_way_to and _goes_first(own, other))
+        return True
     # A standby names its master also while that one holds back, so the master's own answer counts.
     if masters := [each for each in running if each.node == other.master]:
-        return masters[0].is_master and _serves(own, masters[0], running)
-    return bool(other.master) and not (len(own.triad) > 1 and is_among(other.master, own.triad))
+        return masters[0].is_master
+    # Former partners name this server as their master until its stale key in etcd expires.
+    return bool(other.master) and not is_among(other.master, own.triad)
 
 
 def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
@@ -162,63 +184,63 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
     """
     if len(other.triad) == 1:
         # Two single servers that start at the same time would each find the other not serving.
-        return own.node in other.gives_way_to and _goes_first(other, own)
+        # The alphabetical order breaks the tie. A triad goes before a single server.
+        goes_first = len(own.triad) == 1 and other.triad[0] < own.triad[0]
+        return own.node in other.gives_way_to and goes_first
     # Just after a machine has stopped, the other two may lack their quorum for a few seconds.
     return other.quorum or any(
         e.node != other.node and is_among(e.node, other.triad) for e in running
     )
 
 
-def _holds_back_for(own: Status, memory: ServerMemory, other: Status) -> bool:
-    """Whether ``other`` belongs to a triad that elects no master because this server serves alone.
-
-    This server is then restarting. If it waited for that triad, the triad would begin, and grant
-    this server's seats again.
-    """
-    return own.node in other.gives_way_to and names_this_server(memory, other)
-
-
-def _goes_first(one: Status, other: Status) -> bool:
-    """Whether the server ``one`` may serve, while ``other`` must hold back.
-
-    When each of two servers has the other as a former server, both would hold back, so this breaks
-    the tie. A triad wins against a single server. Otherwise the alphabetical order of the names
-    decides.
-    """
-    return (len(one.triad) == 1, sorted(one.triad)) < (len(other.triad) == 1, sorted(other.triad))
-
-
 class Hold:
     """Decides from its former servers' status replies whether a server must hold back.
 
-    Times are seconds of `clock.elapsed_s`.
+    Times are seconds of `clock.elapsed_s`. ``memory`` is the state folder's record at the start.
 
     Attributes:
+        others: The latest responses, grouped.
         waits_for: The former servers for which it holds back; empty if it may grant seats.
+        gives_way_to: The names of the servers for which it would hold back if they served.
     """
 
-    def __init__(self, started_at: float) -> None:
+    def __init__(self, memory: ServerMemory, started_at: float) -> None:
+        self.others = Others()
         self.waits_for: Sequence[Status] = ()
+        self.gives_way_to = sorted(memory.awaited)
+        self._awaited_at_start = memory.awaited
         self._started_at = started_at
         self._served_at = LONG_AGO
         self._is_free = False
 
-    def update(self, others: Others, now: float) -> None:
-        """Decide from the former servers' latest answers whether this server must hold back.
+    def update(
+        self, own: Status, memory: ServerMemory, answers: Sequence[Status], now: float
+    ) -> ServerMemory:
+        """Set the attributes from the former servers' responses, and return the updated memory."""
+        running = sort_answers(own, memory, answers).running
+        left_triad = []
+        if len(own.triad) == 1 and now < self._started_at + LATE_NETWORK_S:
+            recent = [each for each in running if each.address in self._awaited_at_start]
+            left_triad = [e for e in recent if len(e.triad) > 1 and _count_common(own, e)]
+        if any(each.is_master for each in left_triad):
+            memory = memory.awaiting(self._awaited_at_start)
+        self.others = sort_answers(own, memory, answers)
+        memory = memory.without([each.address for each in self.others.returned])
+        self._wait(memory.awaited, now)
+        names = {e.node for e in running if e.address in memory.awaited or e in left_triad}
+        self.gives_way_to = sorted(names | memory.awaited)
+        return memory
 
-        ``waits_for`` is set to the servers for which it holds back.
-        """
+    def _wait(self, awaited: Collection[str], now: float) -> None:
+        others = self.others
         if others.serving:
             self._served_at = now
             self.waits_for = others.serving
         elif now >= self._served_at + LINGER_S:
-            # Servers whose etcd is gone for good never elect a master, so this wait must end. And a
-            # server that has begun stops only for a master.
+            # Servers whose etcd is gone for good never elect a master, so this wait must end. Only
+            # a master renews it.
             since = max(self._started_at, self._served_at)
-            awaited = [e for e in others.starting if now < since + e.failover_s + ELECTION_S]
-            self.waits_for = () if self._is_free else awaited
+            electing = [e for e in others.starting if now < since + e.failover_s + ELECTION_S]
+            self.waits_for = () if self._is_free else electing
+        self.waits_for = [each for each in self.waits_for if each.address in awaited]
         self._is_free = not self.waits_for
-
-    def keep_only(self, former: Collection[str]) -> None:
-        """Stop holding back for any server whose address is not among the ``former`` servers."""
-        self.waits_for = [each for each in self.waits_for if each.address in former]

@@ -75,7 +75,19 @@ def judge_change(
         " Otherwise put the right license back here, and restart."
         for each in (*others.starting, *others.idle)
     ]
+    if others.competing:
+        warnings.append(explain_competition(others.competing))
     return Judgment(changes, problems, warnings, explain_hold(others.serving))
+
+
+def explain_competition(servers: Sequence[Status]) -> str:
+    """Warn that these former servers grant the same seats, although this server no longer waits."""
+    names = some_of(sorted({each.node for each in servers}))
+    return (
+        f"The seats of this server are also served by {names}, so they can be granted twice. Run"
+        " `palserver service --uninstall` on each retired machine. If both sides have their own"
+        " license, `palserver reread --force` dismisses this warning."
+    )
 
 
 def explain_hold(servers: Sequence[Status]) -> str:

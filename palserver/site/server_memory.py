@@ -4,11 +4,14 @@ A *former server* is one that an earlier license named and the present one does 
 when a triad is reduced to a single server, the other two become former servers. So does a machine
 that was replaced, or from which the state folder was copied. A former server may still grant the
 same seats; `former_servers` decides what to do then.
+
+``waits.json`` records for which former servers this one still waits. Release 0.6.0 updates only
+``servers.json``, so ``waits.json`` repeats the former servers and is ignored if they differ.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -22,6 +25,7 @@ from palserver.site.machine import host_of
 from palserver.state.json_file import read_json, write_json
 
 NAME = "servers.json"
+WAITS_NAME = "waits.json"
 VERSION = 1
 
 DAY_S = 24 * HOUR_S
@@ -30,6 +34,8 @@ FORGET_S = 400 * DAY_S
 
 FORMER_LIMIT = 30
 OWN_LIMIT = 5
+
+_DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
 class Line(NamedTuple):
@@ -57,19 +63,22 @@ class ServerMemory:
     """What a server remembers about the servers of its present license, and its former servers.
 
     The server asks these former servers whether they still grant the same seats. The fields are
-    stored in ``servers.json`` in the state folder, so they must keep their names.
+    stored in the state folder, so they must keep their names.
 
     Attributes:
         lines: The SERVER lines at the last start or reread, with this server's own line first.
         former: Maps the ``port@host`` of each former server to the time at which it was last known
             to serve the same seats as this server.
         only_as_triad: The addresses of former servers that may share this server's cluster id
-            without making it hold back. It holds back for such a server only while that server is
-            in a triad whose license names this server.
+            although they have their own license. Such a server matters only while it is in a triad
+            whose license names this server.
         own_addresses: Each ``port@host`` that this server has had, the present one last.
         cluster: The cluster id that this server had when its SERVER lines last changed.
         term: The highest term that a former server with that cluster id has reported, or a partner
             that served alone.
+        awaited: The servers that became former ones after this server was last master or standby.
+            It holds back only for these.
+        dismissed: The former servers whose warning ``reread --force`` has dismissed.
     """
 
     lines: Sequence[Line] = ()
@@ -78,6 +87,8 @@ class ServerMemory:
     own_addresses: Sequence[str] = ()
     cluster: str = ""
     term: int = 0
+    awaited: frozenset[str] = frozenset()
+    dismissed: frozenset[str] = frozenset()
 
     def with_lines(self, lines: Sequence[Line], wall_s: float) -> ServerMemory:
         """Return this record of servers, updated for a start or reread with these SERVER lines.
@@ -91,13 +102,16 @@ class ServerMemory:
         former = {name: at_s for name, at_s in self.former.items() if name not in partners}
         # A partner with the same host ID and key is only spelled in another way.
         machines = {each.machine for each in lines[1:]} - {"", lines[0].machine}
-        for each in self.lines[1:]:
-            if each.address not in partners and each.machine not in machines:
-                former[each.address] = wall_s
+        left = [
+            each.address
+            for each in self.lines[1:]
+            if each.address not in partners and each.machine not in machines
+        ]
         # The folder may be a copy, and the original may run on: even under the same name, or
         # under the name of a new partner.
         if self.lines and self.lines[0] != lines[0]:
-            former[self.lines[0].address] = wall_s
+            left.append(self.lines[0].address)
+        former |= dict.fromkeys(left, wall_s)
         own = [each for each in self.own_addresses if each != lines[0].address]
         return replace(
             self,
@@ -105,12 +119,24 @@ class ServerMemory:
             former=dict(sorted(former.items(), key=lambda item: item[1])[-FORMER_LIMIT:]),
             only_as_triad=tuple(each for each in self.only_as_triad if each not in partners),
             own_addresses=(*own, lines[0].address)[-OWN_LIMIT:],
-        )
+        ).awaiting(left)
+
+    def awaiting(self, addresses: Collection[str]) -> ServerMemory:
+        """Return a copy of this record in which the wait for these former servers has begun."""
+        awaited = self.awaited.union(addresses).intersection(self.former)
+        dismissed = self.dismissed.intersection(self.former) - awaited
+        return replace(self, awaited=awaited, dismissed=dismissed)
+
+    def after_serving(self) -> ServerMemory:
+        """Return this record for a server that has become master or standby: all waits end."""
+        return replace(self, awaited=frozenset())
 
     def without(self, addresses: Collection[str]) -> ServerMemory:
         """Return a copy of this record that lacks the former servers at ``addresses``."""
         former = {name: at_s for name, at_s in self.former.items() if name not in addresses}
-        return replace(self, former=former)
+        awaited = self.awaited.difference(addresses)
+        dismissed = self.dismissed.difference(addresses)
+        return replace(self, former=former, awaited=awaited, dismissed=dismissed)
 
     def after_asking(self, seen: Collection[str], wall_s: float) -> ServerMemory:
         """Return this record, updated after the former servers were asked for their status.
@@ -122,9 +148,9 @@ class ServerMemory:
         former = {
             name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s
             for name, at_s in self.former.items()
-            if name in seen or wall_s < at_s + FORGET_S
         }
-        return replace(self, former=former)
+        forgotten = [name for name, at_s in former.items() if wall_s >= at_s + FORGET_S]
+        return replace(self, former=former).without(forgotten)
 
 
 def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
@@ -132,14 +158,18 @@ def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
     return [Line.of(own), *(Line.of(each) for each in servers if each != own)]
 
 
-def read_memory(folder: Path) -> ServerMemory:
+def read_memory(
+    folder: Path,
+    infer_awaited: Callable[[ServerMemory], Collection[str]] = lambda memory: memory.former,
+) -> ServerMemory:
     """Read a state folder's record of its present and former servers. Blocks.
 
-    The record is empty if ``servers.json`` is missing or damaged.
+    The record is empty if ``servers.json`` is missing or damaged. Without a matching
+    ``waits.json``, ``infer_awaited`` says which former servers are awaited; by default, all.
     """
     try:
         stored = read_json(folder / NAME)
-        return ServerMemory(
+        memory = ServerMemory(
             lines=tuple(Line(str(address), str(machine)) for address, machine in stored["lines"]),
             former={name: float(at_s) for name, at_s in stored["former"].items()},
             only_as_triad=tuple(map(str, stored["only_as_triad"])),
@@ -147,14 +177,28 @@ def read_memory(folder: Path) -> ServerMemory:
             cluster=str(stored["cluster"]),
             term=int(stored["term"]),
         )
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError):
+    except _DAMAGE:
         return ServerMemory()
+    if not memory.former:
+        return memory
+    with suppress(*_DAMAGE):
+        waits = read_json(folder / WAITS_NAME)
+        if waits["former"] == memory.former:
+            dismissed = frozenset(waits["dismissed"])
+            return replace(memory, dismissed=dismissed).awaiting(waits["awaited"])
+    return memory.awaiting(infer_awaited(memory))
 
 
 def write_memory(folder: Path, memory: ServerMemory) -> None:
-    """Write the record of present and former servers to ``servers.json`` in a state folder.
+    """Write the record of present and former servers to a state folder.
 
     A failed write is ignored. Blocks.
     """
+    servers = asdict(memory)
+    waits = {name: sorted(servers.pop(name)) for name in ("awaited", "dismissed")}
     with suppress(OSError):
-        write_json(folder / NAME, {"version": VERSION, **asdict(memory)})
+        write_json(folder / NAME, {"version": VERSION, **servers})
+        if memory.former:
+            write_json(folder / WAITS_NAME, {"version": VERSION, "former": memory.former, **waits})
+        else:
+            (folder / WAITS_NAME).unlink(missing_ok=True)

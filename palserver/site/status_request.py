@@ -16,6 +16,8 @@ from typing import Any
 import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
+from palclient.errors import LicenseFileError
+from palclient.licenses.file.reader import read_license_file
 from palclient.text.excerpt import printable
 from palserver import clock
 from palserver.model.addresses import DEFAULT_PORTS
@@ -26,15 +28,17 @@ from palserver.wire.guard import CLIENT_HEADER
 ANSWER_S = 5.0
 ANSWER_LIMIT_BYTES = 8_000_000
 FAILOVER_LIMIT_S = 600.0
+SERVER_LINE_LIMIT = 2_000
 
 NO_ANSWER = (
-    *(httpx.HTTPError, httpx.InvalidURL, OSError),
+    *(httpx.HTTPError, httpx.InvalidURL, OSError, LicenseFileError),
     *(ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError),
 )
 """What a request raises if nobody answers, or if the answer is not that of a license server."""
 
-# With `CLIENT_HEADER`, a server answers under any host name.
-_HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity"}
+# With `CLIENT_HEADER`, a server answers under any host name. With a nonce, a server that signs its
+# responses includes its license.
+_HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity", b"nonce": b"0"}
 
 
 async def ask_servers(addresses: Iterable[str], *, has_tls: bool) -> list[Status]:
@@ -76,6 +80,7 @@ def read_status(address: str, reply: Mapping[str, Any]) -> Status:
     node = name(reply["node"])
     triad = [name(each) for each in reply["triad"]]
     master = triad[ROLES.index(reply["master"])] if reply["master"] else ""
+    hostid, key = _read_identity(reply) if len(triad) == 1 else ("", "")
     return Status(
         address=address,
         node=node,
@@ -87,7 +92,22 @@ def read_status(address: str, reply: Mapping[str, Any]) -> Status:
         quorum=bool(reply["quorum"]),
         failover_s=min(FAILOVER_LIMIT_S, float(reply["failover_s"])),
         gives_way_to=[name(each) for each in reply.get("gives_way_to", ())],
+        hostid=hostid,
+        key=key,
     )
+
+
+def _read_identity(reply: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the host ID and the key on a single server's SERVER line; each is empty if unknown.
+
+    A server of any release that signs its responses sends that line first in ``license``. Others
+    report their host ID since 0.7.0.
+    """
+    line = printable(reply.get("license", "").partition("\n")[0], limit=SERVER_LINE_LIMIT)
+    servers = read_license_file(line.encode()).servers if line else ()
+    if servers:
+        return servers[0].hostid, servers[0].key or ""
+    return printable(reply.get("hostid", ""), limit=SERVER_LINE_LIMIT), ""
 
 
 def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:

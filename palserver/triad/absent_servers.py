@@ -25,9 +25,16 @@ from palclient.text.excerpt import printable
 from palserver import clock
 from palserver.model.addresses import DEFAULT_PORTS
 from palserver.site.machine import host_of
-from palserver.site.status_request import ANSWER_S, NO_ANSWER, get, get_status, read_valid_features
+from palserver.site.status_request import (
+    ANSWER_S,
+    NO_ANSWER,
+    get,
+    get_status,
+    read_status,
+    read_valid_features,
+)
 from palserver.store.seat_file import CLOCK_TERMS_LIMIT
-from palserver.triad.lone_servers import LoneServers
+from palserver.triad.lone_servers import LoneServers, is_unrelated
 
 
 class AbsentServers:
@@ -45,6 +52,7 @@ class AbsentServers:
             asked.
         holding_back: The servers that ran with a license for one server when they were last asked,
             but granted nothing, because they held back for their former servers.
+        unrelated: The servers at whose address an unrelated server last responded.
         lone: The servers for which the triad elects no master. They are the servers in ``singles``,
             and any that has left ``singles`` in the last 10 s and may only be restarting.
         lone_term: The highest term that a server in ``singles`` has ever reported.
@@ -62,6 +70,7 @@ class AbsentServers:
         self.has_tls = False
         self.singles: set[str] = set()
         self.holding_back: set[str] = set()
+        self.unrelated: set[str] = set()
         self.lone = LoneServers()
         self.lone_term = 0
         self.lone_table = "", 0
@@ -69,8 +78,12 @@ class AbsentServers:
         self.answers: dict[str, str] = {}
         self.has_asked = False
 
-    async def ask(self, servers: Sequence[str]) -> None:
-        """Ask the servers with these ids for their status over HTTP, and note what they answer."""
+    async def ask(self, servers: Sequence[str], cluster: str = "") -> None:
+        """Ask the servers with these ids for their status over HTTP, and note what they answer.
+
+        ``cluster`` is the triad's cluster ID, if it has one.
+        """
+        unrelated: set[str] = set()
         singles: dict[str, str] = {}
         holding_back: set[str] = set()
 
@@ -78,6 +91,9 @@ class AbsentServers:
             with suppress(*NO_ANSWER):
                 async with asyncio.timeout(ANSWER_S):
                     url, status = await self._status(line, port)
+                    if is_unrelated(read_status("", status), line, cluster):
+                        unrelated.add(server)
+                        return
                     if (term := int(status["term"])) > 0:
                         self.with_table.add(server)
                         self.answers[server] = _describe(url, status)
@@ -98,6 +114,7 @@ class AbsentServers:
                     group.create_task(ask_one(server, line, port))
         self.singles = {*singles}
         self.holding_back = holding_back
+        self.unrelated = unrelated
         self.lone.update(singles, clock.elapsed_s())
         self.has_asked = True
 

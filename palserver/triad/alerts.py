@@ -84,6 +84,8 @@ def describe_absence(server: str, absent_servers: AbsentServers) -> str:
     """Say why the server with this id is missing from etcd, in words that follow its name."""
     if server in absent_servers.holding_back:
         return "runs with another license, and holds back."
+    if server in absent_servers.unrelated:
+        return "is down, and an unrelated license server responds at its address."
     return "is down, or cut off from etcd."
 
 

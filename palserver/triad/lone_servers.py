@@ -10,15 +10,33 @@ the same seats. Example:
 
 So the triad holds back for as long as lic2 serves. The triad and a single server never both wait
 for each other: a single server that holds back grants nothing, and so does not count as a lone
-server.
+server. Neither does an unrelated server that has taken over the address of a dead member.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
+from palclient.licenses.file.hostid import is_hostid_of
+from palclient.licenses.file.server_lines import ServerLine
 from palserver.model.timing import NEVER
 from palserver.site.former_servers import LINGER_S, Status
+
+
+def is_unrelated(other: Status, line: ServerLine, cluster: str) -> bool:
+    """Whether the server at the address of a triad's SERVER ``line`` is provably another server.
+
+    ``cluster`` is the triad's cluster ID; empty if it has none yet. A different ID is not enough,
+    because a member that starts alone with an empty state folder also gets a new one.
+    """
+    if not cluster or other.cluster == cluster:
+        return False
+    if line.key and other.key and line.key != other.key:
+        return True
+    found = other.hostid.lower().split()
+    if not found or "any" in found or "*" in other.hostid:
+        return False
+    return not is_hostid_of(line.hostid, found)
 
 
 def find_awaited(partners: Sequence[Status], features: Collection[str]) -> list[str]:

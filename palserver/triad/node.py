@@ -238,6 +238,20 @@ class TriadNode(Node):
         super().follow_clock()
         clocks.own = self.trust.own
 
+    def is_in_production(self) -> bool:
+        """Whether this server is master or standby with its current SERVER lines.
+
+        A server that holds back never shows ``standby``. It counts as one if its master already
+        serves with the same lines, since waiting would then only prevent a failover.
+        """
+        roster = self.store.roster
+        servers = self.store.own.servers
+        # After a reread, the state describes the previous lines until the next poll of etcd.
+        if roster.own.servers != servers:
+            return False
+        master = roster.others.get(roster.master) if self.store.view().master else None
+        return super().is_in_production() or (master is not None and master.servers == servers)
+
     def is_store_late(self) -> bool:
         """Whether clients' requests must wait, to give the server time to renew its etcd lease.
 

@@ -370,11 +370,12 @@ class EtcdStore:
 
     async def _ask_absent_servers(self) -> None:
         asked = self.absent_servers
+        cluster = self.roster.lineage.meta.cluster or self._replica.lineage.meta.cluster
         if asked.has_asked:
-            await asked.ask([*self.roster.absent, *asked.lone.names])
+            await asked.ask([*self.roster.absent, *asked.lone.names], cluster)
         else:
             # After a power failure, etcd still lists a server that has come back to serve alone.
-            await asked.ask([each for each in self.own.servers if each != self.own.server])
+            await asked.ask([each for each in self.own.servers if each != self.own.server], cluster)
             self.wake()
         await asyncio.sleep(ASK_LONE_S if asked.lone.names else ASK_ABSENT_S)
 

@@ -196,8 +196,8 @@ class VirtualServer:
 
     async def _look_at(self, line, _port):
         await asyncio.sleep(0.01)
-        other = next(each for each in self.peers if each.port == line.port)
-        if not other.is_up:
+        other = next((each for each in self.peers if each.port == line.port), None)
+        if other is None or not other.is_up:
             raise OSError("no answer")
         status = other.inspect(lambda: other.node.call(ClientCall(request=Status())).result())
         return other.name, other.inspect(other.node.about) | status.body

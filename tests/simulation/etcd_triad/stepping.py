@@ -35,12 +35,18 @@ def wait(history, seconds):
 
 
 @contextmanager
-def serving(ends="permanent", *, primary_is_master=False):
+def unstarted():
     # The shortcuts would leave out the warnings.
     with (
         patch("tests.simulation.etcd_triad.history.shortcuts", nullcontext),
         prepared(1, PROFILES["one fault"]) as history,
     ):
+        yield history
+
+
+@contextmanager
+def serving(ends="permanent", *, primary_is_master=False):
+    with unstarted() as history:
         text = history.license(primary_is_master=primary_is_master).replace("permanent", ends)
         for server in history.nodes:
             server.install(text)

@@ -155,6 +155,7 @@ def test_a_master_that_serves_goes_on_and_warns():
         assert states(history) == ["master", "master", "standby"]
         assert ["so seats are granted twice" in each for each in warnings(master)] == [True]
         assert judge(history, third).hold == ""
+        assert "gives_way_to" not in status(master)
         third.stop()
         wait(history, 1)
         third.start()

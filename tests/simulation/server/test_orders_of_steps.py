@@ -5,11 +5,11 @@ keeps one master among the servers that have a partner. tests/system/etcd has th
 real processes.
 """
 
-from itertools import combinations, permutations
+from itertools import permutations
 
 import pytest
 
-from palserver.site.former_servers import LINGER_S, Hold, Status, sort_answers
+from palserver.site.former_servers import LINGER_S, Hold, Status
 from palserver.site.server_memory import Line, ServerMemory
 from palserver.triad.lone_servers import LoneServers
 
@@ -18,7 +18,7 @@ STEP_S = 3
 
 
 class Machine:
-    """``named`` has every other server that a license of its state folder has ever named."""
+    """``named`` has every other server in its folder's licenses since it last served."""
 
     def __init__(self, name):
         self.name, self.license = f"1@{name}", ()
@@ -49,10 +49,11 @@ class World:
         own_first = sorted(machine.license, key=lambda each: each != machine.name)
         machine.memory = machine.memory.with_lines([Line(e, e) for e in own_first], self.now)
         machine.named.update(machine.license)
-        machine.hold, machine.lone = Hold(self.now), LoneServers()
+        machine.hold, machine.lone = Hold(machine.memory, self.now), LoneServers()
+        named = set(machine.named)
         self.look(machine)
         if len(word) == 1 and machine.is_free and not self.is_cut:
-            assert not [e for e in self.masters() if e is not machine and e.name in machine.named]
+            assert not [e for e in self.masters() if e is not machine and e.name in named]
 
     def stop(self, name):
         """Stop a server."""
@@ -88,6 +89,12 @@ class World:
         if self.elected not in able:
             self.elected = next((e for e in able if e.is_free and not e.lone.names), None)
             assert not (self.elected and self.serving_alone(self.elected))
+        for master in self.masters():
+            for each in master, *self.peers(master):
+                if each.is_free or each.license == master.license:
+                    if each.memory.awaited:
+                        each.memory = each.memory.after_serving()
+                    each.named = set(each.license)
 
     def serving_alone(self, machine):
         """Return the names of the machines in its license that answer as serving single servers."""
@@ -109,16 +116,16 @@ class World:
             cluster="ours",
             master=master.name if master else "",
             quorum=bool(master or self.peers(machine)),
-            gives_way_to=[*machine.memory.former, *machine.lone.names],
+            gives_way_to=[*machine.hold.gives_way_to, *machine.lone.names],
         )
 
     def look(self, machine):
         """Let a server ask its former servers."""
         asked = [e for e in self.running if e.name in machine.memory.former and not self.is_cut]
-        if asked or not machine.is_free:
-            others = sort_answers(self.status(machine), machine.memory, [*map(self.status, asked)])
-            machine.memory = machine.memory.without([each.address for each in others.returned])
-            machine.hold.update(others, self.now)
+        if asked or machine.hold.gives_way_to or not machine.is_free:
+            own = self.status(machine)
+            answers = [*map(self.status, asked)]
+            machine.memory = machine.hold.update(own, machine.memory, answers, self.now)
             machine.is_free = not machine.hold.waits_for
         self.elect()
 
@@ -135,15 +142,11 @@ class World:
 
 
 def assert_safe_and_live(world):
-    """Two masters remain only if neither folder has a running server of the other as a former one.
-
-    And if any server could serve, one does.
-    """
+    """If any server could serve, one does. A master warns of a former server that is master too."""
     masters = world.settle()
-    for pair in combinations(masters, 2) if not world.is_cut else ():
-        for one, other in permutations(pair):
-            theirs = {each.name for each in (other, *world.peers(other))}
-            assert theirs.isdisjoint(one.named - {*one.license})
+    for one, other in permutations(masters, 2) if not world.is_cut else ():
+        if other.name in one.memory.former:
+            assert other.name in [each.node for each in one.hold.others.competing]
     able = [e for e in world.running if len(e.license) == 1 or world.peers(e)]
     assert bool(masters) == bool(able)
     return masters
@@ -176,6 +179,15 @@ def take(world, step):
         world.restart(step[0], step[2:])
 
 
+def assert_outlasts_retired_machines(world, master):
+    """Power on every stopped machine, and then restart the machines in production."""
+    production = [master, *world.peers(master)]
+    retired = [each for each in world.machines.values() if each.license and not each.hold]
+    for machine in *retired, *production:
+        world.restart(machine.name[-1], [each[-1] for each in machine.license])
+    assert {*assert_safe_and_live(world)} & {*production}
+
+
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_in_each_order_one_master_remains(procedure):
     first, steps = PROCEDURES[procedure]
@@ -185,10 +197,13 @@ def test_in_each_order_one_master_remains(procedure):
             take(world, step)
             masters = assert_safe_and_live(world)
         assert len(masters) == 1, order
+        # In this model all machines share one etcd, where two retired ones can win an election.
+        if procedure != "replace two":
+            assert_outlasts_retired_machines(world, masters[0])
 
 
 @pytest.mark.parametrize("procedure", ["shrink", "split", "move", "replace the primary"])
-def test_also_if_they_find_each_other_only_later(procedure):
+def test_servers_that_find_each_other_only_later_keep_serving(procedure):
     first, steps = PROCEDURES[procedure]
     for order in sorted({*permutations(steps.split())}):
         for healed_after in range(len(order)):
@@ -200,7 +215,7 @@ def test_also_if_they_find_each_other_only_later(procedure):
                     world.settle()
                     world.is_cut = False
                 masters = assert_safe_and_live(world)
-            assert len(masters) == 1, order
+            assert masters, order
 
 
 @pytest.mark.parametrize("alone", "abc")
@@ -219,4 +234,4 @@ def test_a_server_that_serves_alone_goes_on_through_each_restart(alone):
         world.stop(alone)
         assert assert_safe_and_live(world) == [world.elected]
         world.restart(alone, alone)
-        assert assert_safe_and_live(world) == [world.elected]
+        assert {*assert_safe_and_live(world)} == {world.elected, world.machines[alone]}

@@ -164,7 +164,29 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     assert (triad.renews(grants[0]["id"]), triad.pool()["in_use"]) == (True, 3)
 
 
-def test_a_moved_server_waits_for_the_old_machine(triad):
+def test_a_former_master_ignores_its_stale_key_when_its_partners_return(triad):
+    """It could not delete the key, because etcd had lost its quorum."""
+    triad.start()
+    wait_until_whole(triad)
+    single = triad.wait_for_master()
+    partners = [node for node in triad.nodes if node is not single]
+    for node in *partners, single:
+        node.stop()
+    license_alone(triad, single)
+    single.restart()
+    wait_until_master(single)
+    assert single.take(for_s=3600).status == 201
+    for node in partners:
+        node.restart()
+    for node in partners:
+        wait_for_warning(node, WAITS)
+    assert HOLDS not in single.said
+    wait_until_master(single)
+    assert [single.take(count=count).status for count in (4, 1)] == [201, 409]
+    assert [node.take().status for node in partners] == [503, 503]
+
+
+def test_a_moved_server_waits_for_the_old_machine_only_once(triad):
     """Its state folder is a copy."""
     old, new, _ = triad.nodes
     for node in old, new:
@@ -182,6 +204,13 @@ def test_a_moved_server_waits_for_the_old_machine(triad):
     old.stop()
     wait_until_master(new)
     assert new.renews(grant["id"])
+
+    for node in old, new:
+        node.restart()
+        wait_for_warning(new, f"also served by {old.port}@{old.host}")
+        wait_until_master(new)
+        assert new.renews(grant["id"])
+    assert (check(new)[0], new.pool()["in_use"]) == (0, 1)
 
 
 def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):

@@ -1,4 +1,4 @@
-"""A server grants no seat while a former server of its state folder serves the same seats."""
+"""A server waits for its former servers until it has served. Afterwards it only warns."""
 
 import asyncio
 import json
@@ -16,7 +16,14 @@ from palserver.serving.folder_traces import recall_servers
 from palserver.serving.former_watch import FORCE_IGNORED
 from palserver.site import status_request
 from palserver.site.changes import Served
-from palserver.site.former_servers import ELECTION_S, LINGER_S, Hold, Status, sort_answers
+from palserver.site.former_servers import (
+    ELECTION_S,
+    LATE_NETWORK_S,
+    LINGER_S,
+    Hold,
+    Status,
+    sort_answers,
+)
 from palserver.site.judgment import Use
 from palserver.site.loaded_files import read_files
 from palserver.site.served_memory import ServedMemory
@@ -25,11 +32,15 @@ from palserver.store.seat_file import SeatFile
 from palserver.triad.absent_servers import AbsentServers
 from palserver.triad.lineage import Lineage, TableMeta, WriteId
 from palserver.triad.local_copy import LocalCopy
+from palserver.triad.lone_servers import is_unrelated
 from tests.support.virtual.site import DAY_S, Site
 
 OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C
-MEMORY = ServerMemory(own_addresses=[OWN], cluster="ours")
+MEMORY = ServerMemory(
+    own_addresses=[OWN], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
+).awaiting(TRIAD)
+TWICE = "can be granted twice"
 
 
 def status(node, triad=TRIAD, master="", **more):
@@ -50,7 +61,7 @@ def meaning(*answers, own=SINGLE, memory=MEMORY):
     [
         ([status(B, master=B)], "serving"),
         ([status(B, master=C)], "serving"),
-        ([status(B, master=OWN), SINGLE], "serving"),
+        ([status(B, master=OWN), SINGLE], "starting"),
         ([status(B, [B], master=B)], "serving"),
         ([status(B, [B, C, D], master=D)], "serving"),
         ([status(B, master=B, cluster="set up anew")], "serving"),
@@ -59,9 +70,6 @@ def meaning(*answers, own=SINGLE, memory=MEMORY):
         ([status(B), status(C)], "starting"),
         ([status(B, master=C), status(C, quorum=True)], "starting"),
         ([status(B)], "idle"),
-        ([status(B, quorum=True, gives_way_to=[OWN]), status(C)], "idle"),
-        ([status(B, quorum=True, gives_way_to=[D])], "starting"),
-        ([status(B, [B, C, D], quorum=True, gives_way_to=[OWN])], "starting"),
         ([status(B, master=B, gives_way_to=[OWN])], "serving"),
         ([status(B, [B])], "idle"),
         ([status(B, [B], master=B, cluster="another")], ""),
@@ -95,17 +103,14 @@ def test_of_two_that_give_way_to_each_other_one_goes_first():
     assert (meaning(c, own=b), meaning(b, own=c)) == ("idle", "starting")
     assert meaning(replace(b, gives_way_to=[]), own=c) == "idle"
     assert meaning(replace(c, master=C), own=b) == "serving"
-    b, c = replace(b, master=B), replace(c, master=C)
-    assert (meaning(c, own=b), meaning(b, own=c)) == ("idle", "serving")
-    assert meaning(replace(c, gives_way_to=[]), own=b) == "serving"
-    assert meaning(replace(c, triad=[C, D, "27000@e"]), own=b) == "serving"
+    assert meaning(b, own=replace(c, triad=[C, D, "27000@e"])) == "idle"
 
 
 def test_servers_without_a_master_are_awaited_only_for_a_failover():
-    hold = Hold(0.0)
+    hold = Hold(MEMORY, 0.0)
 
     def waits(now, *answers):
-        hold.update(sort_answers(SINGLE, MEMORY, answers), now)
+        hold.update(SINGLE, MEMORY, answers, now)
         return bool(hold.waits_for)
 
     electing, limit_s = status(B, quorum=True, failover_s=7), 7 + ELECTION_S
@@ -190,7 +195,7 @@ def partners(site, monkeypatch):
     return made
 
 
-def test_it_holds_back_until_they_stop_and_again_when_they_return(site, partners):
+def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minute(site, partners):
     for _ in range(2):
         site.stop()
         assert (site.start().take("a"), site.health()) == ("no-quorum", "no_quorum")
@@ -243,10 +248,36 @@ def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partner
     assert (site.settings.state_dir / "served.json").exists()
 
 
+REPLY = {"term": 4, "cluster": "ours", "node": OWN, "triad": [OWN], "quorum": True}
+REPLY |= {"state": "master", "master": "primary", "incarnation": 1, "failover_s": 0}
+
+
+@pytest.mark.parametrize(
+    "hostid, cluster, members, expected",
+    [
+        ("0000000a", "triad", {"hostid": "0000000b"}, True),
+        ("0000000a", "triad", {"license": "SERVER b 0000000b 1\nVENDOR v\n"}, True),
+        ("ANY", "triad", {"license": f"SERVER b ANY 1 KEY={'b' * 64}\n"}, True),
+        ("ANY", "triad", {"license": f"SERVER b ANY 1 KEY={'a' * 64}\n"}, False),
+        ("0000000a", "ours", {"hostid": "0000000b"}, False),
+        ("0000000a", "", {"hostid": "0000000b"}, False),
+        ("0000000a", "triad", {}, False),
+        ("0000000a", "triad", {"license": "no\0license"}, False),
+        ("0000000a", "triad", {"hostid": "0000000b #10"}, False),
+        ("0000000a", "triad", {"hostid": "ANY"}, False),
+        ("ANY", "triad", {"hostid": "0000000b"}, False),
+        ("INTERNET=192.0.2.1", "triad", {"hostid": "INTERNET=192.0.2.*"}, False),
+    ],
+)
+def test_an_unrelated_server_differs_in_cluster_and_machine(hostid, cluster, members, expected):
+    line = ServerLine(host="b", hostid=hostid, port=1, key="a" * 64)
+    assert is_unrelated(status_request.read_status(B, REPLY | members), line, cluster) is expected
+
+
 @pytest.mark.parametrize("quorum", [True, False])
 def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
     async def answer(*_):
-        return "", {"term": 4, "cluster": "ours", "node": OWN, "triad": [OWN], "quorum": quorum}
+        return "", REPLY | {"quorum": quorum}
 
     absent = AbsentServers()
     absent.lines, absent._status = {"old": ServerLine(host="b", hostid="ANY", port=1)}, answer
@@ -255,12 +286,92 @@ def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
     assert bool(absent.singles) == quorum
 
 
-def test_partners_that_do_not_answer_are_asked_again_after_a_restart(site, partners):
-    answers, partners.answers = partners.answers, []
+@pytest.mark.parametrize(
+    "answer, after_s, restarts, stops",
+    [
+        (status(B, master=B), 0, False, True),
+        (status(B, master=B), LATE_NETWORK_S, False, False),
+        (status(B, master=B), 0, True, False),
+        (status(C, master=B), 0, False, False),
+        (status(B, [B], master=B), 0, False, False),
+        (status(B, [B, C, D], master=B), 0, False, False),
+    ],
+)
+def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
+    site, partners, *, answer, after_s, restarts, stops
+):
+    partners.answers = []
     assert site.start().take("a") == 201
+    site.wait(after_s)
+    if restarts:
+        site.stop()
+        site.start()
+    for name in "bc":
+        partners.answer(answer)
+        site.wait(LATE_NETWORK_S)
+        partners.answer(answer)
+        assert site.take(name) == ("no-quorum" if stops else 201)
+        [warning] = site.warnings("triad")
+        assert (answer.node in warning, TWICE in warning) == (True, not stops)
+        assert ("gives_way_to" in site.body) is stops
+        site.stop()
+        site.start()
+
+
+def serve_and_stop(site, partners):
+    """Let the server serve once while its former servers are down."""
+    answers, partners.answers = partners.answers, []
+    assert site.start().take("first") == 201
     site.stop()
     partners.answers = answers
-    assert site.start().take("b") == "no-quorum"
+
+
+def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partners, capsys):
+    serve_and_stop(site, partners)
+    check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
+    assert (cli.main(check), TWICE in capsys.readouterr().err) == (0, True)
+    assert site.start().run(site.admin.check([], read_files))["hold"] == ""
+    assert TWICE in " ".join(site.run(site.admin.reread())["warnings"])
+    assert site.run(site.admin.reread(force=True))["warnings"] == []
+    site.stop()
+    assert site.start().warnings("triad") == []
+    partners.answer(status(B, master=B, term=5000))
+    assert site.node.about()["term"] > 5000
+
+
+def test_a_dismissal_ends_when_that_server_becomes_a_former_one_again():
+    memory = ServerMemory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
+    memory = memory.with_lines(lines(*TRIAD), 1.0).with_lines(lines(OWN), 2.0)
+    assert (memory.awaited, memory.dismissed) == ({B, C}, set())
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"former": {}, "awaited": [], "dismissed": []}'])
+@pytest.mark.parametrize("has_served", [True, False])
+def test_a_damaged_or_outdated_waits_file_changes_nothing(site, partners, content, has_served):
+    site.start().stop()
+    if has_served:
+        serve_and_stop(site, partners)
+    (site.settings.state_dir / "waits.json").write_text(content)
+    assert site.start().take("a") == (201 if has_served else "no-quorum")
+
+
+def test_an_outdated_waits_file_does_not_renew_a_wait_that_ended_under_0_6_0(site, partners):
+    serve_and_stop(site, partners)
+    waits = {"former": {B: 1.0}, "awaited": [B], "dismissed": []}
+    (site.settings.state_dir / "waits.json").write_text(json.dumps(waits))
+    assert site.start().take("a") == 201
+
+
+def test_it_waits_again_after_rejoining_the_triad_under_0_5_0(site, partners):
+    serve_and_stop(site, partners)
+    write_table(site, servers=[*TRIAD])
+    assert site.start().take("a") == "no-quorum"
+
+
+def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
+    serve_and_stop(site, partners)
+    write_memory(site.settings.state_dir, ServerMemory(lines=lines(*TRIAD, machine="")))
+    assert site.start().take("a") == 201
 
 
 def test_check_exits_with_2_while_they_serve(site, partners, capsys):
@@ -287,6 +398,8 @@ def test_check_exits_with_2_while_they_serve(site, partners, capsys):
         ([status(B, [B], master=B), status(C, master=C)], True, False),
         ([status(B, [B], master=B, features={"G"})], True, False),
         ([status(B, [B])], True, False),
+        ([status(B, [B], master=B, hostid="0000000b")], True, True),
+        ([status(B, [B], master=B, hostid="0000000b", cluster="another")], True, False),
         ([status(B, quorum=True)], True, False),
     ],
 )
@@ -372,14 +485,15 @@ def test_a_triad_that_has_formed_under_0_5_0_in_between_counts(site):
     assert recalled(site).former.keys() == {B, C}
 
 
-@pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([B], 201)])
-def test_after_a_split_under_0_5_0_only_the_old_triad_counts(site, partners, triad, expected):
+@pytest.mark.parametrize("triad, warns", [(TRIAD, True), ([B], False)])
+def test_after_a_split_under_0_5_0_it_warns_only_of_the_old_triad(site, partners, triad, warns):
     folder = site.settings.state_dir
     partners.answers = []
     site.start().stop()
     (folder / "servers.json").unlink()
     partners.answers = [status(B, triad, master=B)]
-    assert site.start().take("a") == expected
+    assert site.start().take("a") == 201
+    assert bool(site.warnings("triad")) is warns
 
 
 def test_only_features_that_have_not_ended_count():
