@@ -158,4 +158,6 @@ def _holding(seat: SeatRecord) -> Holding:
     user, host, app = holder.get("user", ""), holder.get("host", ""), holder.get("app", "")
     words = f"{user}@{host} {app}".casefold()
     times = grant.granted_at, grant.borrowed_until
-    return Holding(state, user, host, app, address, grant.version, seats, *times, words)
+    # A checkout without a version asks for version 0.
+    version = "" if grant.version == "0" else grant.version
+    return Holding(state, user, host, app, address, version, seats, *times, words)

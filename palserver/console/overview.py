@@ -24,6 +24,7 @@ from palserver.model.problems import utc_text
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
 from palserver.serving.node import Node
+from palserver.site.wording import name_keys
 
 TILES_SHOWN = 200
 """Features in the summary: what fits on the first screen of a desktop, in small tiles."""
@@ -78,12 +79,14 @@ class Overview:
         shown = features if len(features) == 1 else detailed[:FEATURES_SHOWN]
         conditions = node.conditions()
         servers = list(_servers(node, conditions))
+        warnings = _warnings(servers)
+        cause = name_keys(node.hold_cause or node.store.view().cause, node.settings)
         return request.page(
             "overview",
             health=_health(node, servers),
-            cause=node.hold_cause or node.store.view().cause,
+            cause="" if any(cause in text for text in warnings) else cause,
             servers=servers,
-            warnings=_warnings(servers),
+            warnings=warnings,
             may_see=may_see,
             is_served=is_served,
             features=shown,
@@ -108,7 +111,12 @@ def _health(node: Node, servers: Sequence[Mapping[str, Any]]) -> str:
     master = next((each for each in servers if each["state"] == "master"), None)
     if master:
         return str(master["fault"] or "master")
-    return "holding_back" if node.hold_cause else node.health()
+    return "waiting" if _is_waiting(node) else node.health()
+
+
+def _is_waiting(node: Node) -> bool:
+    """Whether this server grants nothing because another one serves the same seats."""
+    return bool(node.hold_cause or (node.state() == "electing" and node.store.view().gives_way_to))
 
 
 def _warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -124,7 +132,7 @@ def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[s
     view, is_triad = node.store.view(), len(node.config.triad) > 1
     for role, name in zip(Role, node.config.triad, strict=False):
         if is_own := role is node.files.role:
-            state = node.state()
+            state = "waiting" if _is_waiting(node) else node.state()
         elif role in view.hears:
             state = "master" if role is view.master else "standby"
         else:

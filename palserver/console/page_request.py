@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,6 +10,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
@@ -36,6 +38,13 @@ def link(path: str, **query: object) -> str:
     return f"{path}?{given}" if given else path
 
 
+def with_code(text: str) -> Markup:
+    """Escape a message, and show its `commands` as code. An unpaired backtick stays as it is."""
+    parts = re.split(r"`([^`]+)`", text)
+    code = Markup("<code>{}</code>")
+    return Markup().join(code.format(part) if n % 2 else part for n, part in enumerate(parts))
+
+
 _TEMPLATES = Environment(
     loader=FileSystemLoader(FOLDER / "templates"),
     autoescape=True,
@@ -46,7 +55,11 @@ _TEMPLATES = Environment(
 )
 _TEMPLATES.globals["link"] = link
 _TEMPLATES.filters.update(
-    duration=duration, local_time=local_time, printable=printable, number="{:,}".format
+    duration=duration,
+    local_time=local_time,
+    printable=printable,
+    number="{:,}".format,
+    with_code=with_code,
 )
 
 

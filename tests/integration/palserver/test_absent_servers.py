@@ -5,12 +5,15 @@ import asyncio
 import pytest
 import trustme
 
+from palclient.issuing import Server
 from palclient.licenses.file.server_lines import ServerLine
+from palserver.cli import main
 from palserver.site import status_request
 from palserver.site.server_memory import Line, ServerMemory, write_memory
 from palserver.triad import absent_servers
 from palserver.triad.alerts import waiting_cause
 from palserver.triad.roster import Presence, Roster
+from tests.support.console import Visitor
 from tests.support.servers import HOST, PalServer
 
 
@@ -70,8 +73,18 @@ def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
     assert asked(server.port, features=["G"]).lone.names == {}
 
 
-def test_a_server_that_holds_back_is_found_also_on_a_default_port(server, tmp_path, monkeypatch):
-    """It answers no question about its usage."""
+def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
+    assert main(["init", str(tmp_path / "keys"), "--name", HOST]) == 0
+    key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
+    server.license.write_text(server.license.read_text().replace("\n", f" KEY={key}\n", 1))
+    server.start("--server-key", tmp_path / "keys" / "server.pem")
+    [found] = asyncio.run(status_request.ask_servers([server.servername], has_tls=False))
+    assert (found.hostid, found.key) == ("ANY", key)
+
+
+@pytest.fixture
+def held(server, tmp_path):
+    """A server that waits for its former server."""
     server.start()
     with PalServer(tmp_path / "held") as held:
         held.state.mkdir()
@@ -80,7 +93,18 @@ def test_a_server_that_holds_back_is_found_also_on_a_default_port(server, tmp_pa
         )
         write_memory(held.state, memory)
         held.start().wait_for_log("still serves")
-        monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [held.port])
-        for found in asked(held.port), asked(None):
-            assert (found.holding_back, found.singles) == ({"old"}, set())
-        assert asked(None, features=["G"]).holding_back == set()
+        yield held
+
+
+def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypatch):
+    """It answers no question about its usage."""
+    monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [held.port])
+    for found in asked(held.port), asked(None):
+        assert (found.holding_back, found.singles) == ({"old"}, set())
+    assert asked(None, features=["G"]).holding_back == set()
+
+
+def test_the_console_of_a_waiting_server_names_the_cause_once(held):
+    page = Visitor(held).read()
+    assert "Single server waiting" in page
+    assert [page.count(each) for each in ("still serves", "quorum", "`")] == [1, 0, 0]

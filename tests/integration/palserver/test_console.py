@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from palclient import cli
+from palserver.console.page_request import with_code
 from palserver.web import app
 from tests.support.console import Visitor, hidden, set_password, words
 from tests.support.servers import DAY_S, new_id
@@ -38,6 +39,17 @@ def test_the_overview_has_what_status_and_usage_have(server):
     assert f"G 1.0 7 {end:%Y-%m-%d}" in page
     assert "Install a new one, and run palserver reread." in page
     assert server.ask("GET", "/").problem == "bad-request", "programs get no page"
+
+
+def test_an_application_without_a_version_is_shown_by_its_name_alone(server):
+    server.start().take(version="0", holder={"user": "bob", "host": "pc7", "app": "app.py"})
+    page = Visitor(server).get()
+    assert "bob pc7 app.py 1 " in words(page)
+    assert 'title="app.py"' in page.body
+
+
+def test_commands_in_messages_become_code_and_all_text_is_escaped():
+    assert with_code("<b> `a <i>` it`s") == "&lt;b&gt; <code>a &lt;i&gt;</code> it`s"
 
 
 def test_a_single_feature_without_holders_is_shown_with_no_hint_of_more(server):
