@@ -1,0 +1,112 @@
+"""Let a release store what it knows of former servers, and its ``has_vote`` in etcd.
+
+Run it once: ``python -m tests.compat.programs.store_former_servers COMMIT``.
+"""
+
+import json
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.compat.releases import STORED, released
+from tests.compat.servers import Single, administer, new_triad, read_keys
+from tests.support.etcd.cluster import free_port
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes import wait_until
+
+source = released(sys.argv[1])
+target = STORED / sys.argv[1] / "former"
+
+
+def start_waiting(node):
+    node.restart()
+    wait_until(lambda: "still serves" in node.warnings(), "it waits", LIMIT_S)
+
+
+def start_serving(node):
+    node.restart()
+
+    def has_noted_its_lines():
+        path = node.state / "served.json"
+        last = path.exists() and json.loads(path.read_text())["last"]["served"]["servers"]
+        return last == f"{node.port}@{node.host}" and node.seen().get("state") == "master"
+
+    wait_until(has_noted_its_lines, "it serves", LIMIT_S)
+
+
+def store(name, node, statuses):
+    """Stop a server, and store its files together with the statuses of its former servers."""
+    node.stop()
+    folder = target / name
+    (folder / "state").mkdir(parents=True)
+    shutil.copy(node.license, folder)
+    (folder / "statuses.json").write_text(json.dumps(statuses))
+    for file in "served.json", "servers.json":
+        text = (node.state / file).read_text().replace(str(node.folder.parent), "/FOLDER")
+        (folder / "state" / file).write_text(text)
+    if (node.state / "triad.db").exists():
+        shutil.copy(node.state / "triad.db", folder / "state")
+
+
+def move(scratch):
+    with Single(scratch / "old", source) as old, Single(scratch / "new", source) as new:
+        start_serving(old)
+        old.stop()
+        shutil.copytree(old.state, new.state)
+        statuses = [old.start().status()]
+        start_waiting(new)
+        store("moved-waiting", new, statuses)
+        old.stop()
+        start_serving(new)
+        assert new.take(feature="G").status == 201
+        store("moved-served", new, statuses)
+
+
+def store_presence(triad, *, has_vote):
+    """Store what the primary tells the others, once it has loaded the seats."""
+    key = f"live/servers/{triad.primary.port}@{triad.primary.host}"
+
+    def is_stored():
+        value, _ = read_keys(triad)[0].get(key, (b"{}", False))
+        (target / f"has-vote-{str(has_vote).lower()}.json").write_bytes(value)
+        return json.loads(value).get("is_ready") and json.loads(value)["has_vote"] is has_vote
+
+    wait_until(is_stored, "the primary is ready", LIMIT_S)
+
+
+def shrink(scratch):
+    with new_triad(scratch, source) as triad:
+        first, *partners = triad.nodes
+        triad.write_license("PRIMARY_IS_MASTER")
+        first.host = "127.0.0.2"
+        for node in triad.nodes:
+            node.license.write_text(node.license.read_text().replace("127.0.0.1", first.host, 1))
+        triad.start()
+        store_presence(triad, has_vote=True)
+        first.stop()
+        # The etcd member on its own machine is down.
+        first.command[first.command.index("--etcd") + 1] += f",http://{first.host}:{free_port()}"
+        first.restart()
+        store_presence(triad, has_vote=False)
+        first.stop()
+        triad.wait_until_serving()
+        statuses = [node.status() for node in partners]
+
+        # A license runs only once for each host ID.
+        own = f"SERVER {first.host} INTERNET={first.host} {first.port}\nVENDOR"
+        first.license.write_text(own + first.license.read_text().partition("VENDOR")[2])
+        first.command = first.command[: first.command.index("--node")]
+        start_waiting(first)
+        # This writes served.json, although the server continues to wait.
+        administer(first, "reread", "--force")
+        store("shrunk-waiting", first, statuses)
+        for node in partners:
+            node.stop()
+        start_serving(first)
+        store("shrunk-served", first, statuses)
+
+
+for procedure in move, shrink:
+    with tempfile.TemporaryDirectory() as scratch:
+        procedure(Path(scratch))

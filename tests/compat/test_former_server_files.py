@@ -1,0 +1,97 @@
+"""What ``served.json``, ``servers.json`` and etcd's ``has_vote`` of 0.6.0 cause today.
+
+Their readers treat an unreadable file or a missing field as absent, so only behavior shows a break.
+"""
+
+import json
+import shutil
+
+import pytest
+
+from palserver.site import status_request
+from palserver.site.former_servers import LINGER_S
+from palserver.triad.roster import Presence
+from tests.compat.releases import STORED
+from tests.simulation.etcd_triad.stepping import serving, start, wait
+from tests.support.virtual.site import Site
+
+FORMER = STORED / "3781744a" / "former"
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch, request):
+    """A stored server, not started yet. Its former servers respond with ``site.statuses``."""
+
+    async def ask(addresses, **_):
+        asked = [each for each in site.statuses if each["node"] in addresses]
+        return [status_request.read_status(each["node"], each) for each in asked]
+
+    monkeypatch.setattr(status_request, "ask_servers", ask)
+    hostids = ["INTERNET=127.0.0.2"]
+    monkeypatch.setattr("palserver.site.loaded_files.own_hostids", lambda _: hostids)
+    with Site(tmp_path) as site:
+        shutil.copytree(FORMER / request.param, tmp_path, dirs_exist_ok=True)
+        site.statuses = json.loads((tmp_path / "statuses.json").read_text())
+        yield site
+
+
+@pytest.mark.parametrize("site", ["moved-waiting", "shrunk-waiting"], indirect=True)
+def test_a_server_that_has_only_waited_continues_to_wait(site):
+    for _ in range(2):
+        site.stop()
+        assert site.start().take("a") == "no-quorum"
+        assert site.statuses[0]["node"] in site.body["detail"]
+    site.statuses = []
+    site.wait(LINGER_S)
+    site.run(site.admin.former.look())
+    site.wait(0.25)
+    assert site.take("a") == 201
+
+
+@pytest.mark.parametrize("site", ["moved-served", "shrunk-served"], indirect=True)
+def test_a_server_that_has_served_only_warns(site):
+    for name in "ab":
+        site.stop()
+        assert site.start().take(name) == 201
+        [warning] = site.warnings("triad")
+        assert site.statuses[0]["node"] in warning
+        assert "granted twice" in warning
+
+
+@pytest.mark.parametrize("site", ["moved-served"], indirect=True)
+def test_servers_json_alone_does_not_end_the_wait(site):
+    (site.settings.state_dir / "served.json").unlink()
+    assert site.start().take("a") == "no-quorum"
+
+
+@pytest.mark.parametrize("site", ["shrunk-served"], indirect=True)
+def test_the_term_exceeds_the_stored_term_of_former_servers(site):
+    term = site.statuses[0]["term"]
+    site.statuses = []
+    assert site.start().node.about()["term"] > term
+
+
+@pytest.mark.parametrize("site", ["moved-served"], indirect=True)
+def test_a_start_warns_of_dropping_a_feature_that_was_in_use(site):
+    site.license.write_text(site.license.read_text().partition("FEATURE G")[0])
+    assert "Programs would lose G" in " ".join(site.start().warnings("files"))
+
+
+@pytest.mark.parametrize("has_vote, secondary_serves", [("false", True), ("true", False)])
+def test_a_master_yields_only_to_a_primary_that_has_a_vote(monkeypatch, has_vote, secondary_serves):
+    stored = (FORMER / f"has-vote-{has_vote}.json").read_text()
+    encode = Presence.encode
+    with serving(primary_is_master=True) as history:
+        primary, secondary, _ = history.nodes
+        own = primary.node.store.own
+        for old, new in zip(json.loads(stored)["servers"], own.servers, strict=True):
+            stored = stored.replace(old, new)
+        primary.stop()
+        wait(history, 2)
+        assert secondary.may_serve
+        monkeypatch.setattr(
+            Presence, "encode", lambda e: stored.encode() if e.server == own.server else encode(e)
+        )
+        start(primary)
+        wait(history, 5)
+        assert secondary.may_serve is secondary_serves
