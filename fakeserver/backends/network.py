@@ -13,11 +13,10 @@ from fakeserver.http.ports import bound, first_free
 from fakeserver.model.errors import FakeTriadError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.machine import machine_ids
+from palclient.platforms.addresses import is_own
 from palserver.licensing.license_check import WRONG_HOST
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import Role
-
-DISCARD_PORT = 9
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,17 +130,4 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
 
 
 def _is_own(address: str) -> bool:
-    """Return whether this machine has an address.
-
-    A connection to a local address has that address as its source. Binding is not a reliable test,
-    because some systems allow binding non-local addresses. No packet is sent.
-    """
-    if is_loopback(address):
-        return True
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((address, DISCARD_PORT))
-        except OSError:
-            return False
-        return bool(probe.getsockname()[0] == address)
+    return is_loopback(address) or is_own(address)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
-from palclient.licenses.machine import machine_ids
-from palclient.platforms.addresses import own_addresses
+from palclient.licenses.machine import is_shared, machine_ids
+from palclient.platforms.addresses import is_own, own_addresses
 from palclient.platforms.machine import read_host_name
 
 
@@ -23,5 +25,9 @@ def own_hostids(license_file: LicenseFile) -> list[str]:
     hostids = [*(own.hostid for own in machine_ids()), f"HOSTNAME={name}"]
     for server in license_file.servers:
         if "INTERNET=" in server.hostid.upper():
-            hostids += [f"INTERNET={address}" for address in own_addresses(host_of(server))]
+            # A license may name a service address to which the host name does not resolve.
+            named = re.findall(r"INTERNET=([0-9.*]+)", server.hostid.upper())
+            own = [each for each in named if not is_shared(f"INTERNET={each}") and is_own(each)]
+            addresses = dict.fromkeys([*own_addresses(host_of(server)), *own])
+            hostids += [f"INTERNET={address}" for address in addresses]
     return hostids

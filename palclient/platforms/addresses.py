@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from ipaddress import ip_address
 
 DISCARD_PORT = 9
@@ -18,16 +19,27 @@ def own_addresses(host: str) -> list[str]:
 
 
 def is_own(address: str) -> bool:
-    """Return whether an IP address belongs to this machine.
+    """Return whether an IP address belongs to this machine. No packet is sent."""
+    if _connects_to_itself(address, binds=False):
+        return True
+    # The system never chooses some addresses as a source: on Linux a second IPv4 address in a
+    # subnet, on Windows one with SkipAsSource. Those must be bound first. With ip_nonlocal_bind,
+    # Linux binds any address, and only for IPv4 does it then refuse to connect from a foreign one.
+    is_reliable = sys.platform != "linux" or family_of(address) == socket.AF_INET
+    return is_reliable and _connects_to_itself(address, binds=True)
 
-    It connects a UDP socket to the address, which sends no packet. The system then chooses the same
-    address as the source only if it is local. To bind the address would not be a reliable test,
-    since some systems allow binding any address.
-    """
+
+def _connects_to_itself(address: str, *, binds: bool) -> bool:
+    """Return whether a UDP socket that is connected to ``address`` has it as its source."""
     try:
+        parsed = ip_address(address)
+        if parsed.is_multicast or parsed.is_unspecified:
+            return False
         with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
+            if binds:
+                probe.bind((address, 0))
             probe.connect((address, DISCARD_PORT))
-            return ip_address(address).is_loopback or probe.getsockname()[0] == address
+            return parsed.is_loopback or probe.getsockname()[0] == address
     except (OSError, ValueError):
         return False
 
