@@ -12,6 +12,7 @@ A loan keeps the name of its files when an extension gives it another id:
 
 from __future__ import annotations
 
+import errno
 import os
 import platform
 import sys
@@ -36,6 +37,7 @@ from palclient.folders import find_borrowed_directory
 from palclient.licenses.machine import read_uuid_ids
 from palclient.platforms.files import make_private_directory, try_lock, wait_for_shared_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
+from palclient.values import replace
 
 # Our own limit: a real file has a few thousand bytes, mostly the license.
 MAX_BYTES = 4 * 1024 * 1024
@@ -44,6 +46,7 @@ MAX_FILES = 1000
 # Programs that start together meet one that is between `take` and `share`, and wait this long.
 JOIN_S = 0.5
 GONE = "it was returned"
+_NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 def get_directory() -> Path:
@@ -202,6 +205,17 @@ class StoredSeat:
         finally:
             other.release()
 
+    def note_use(self, at: float) -> None:
+        """Store ``at`` as the time of last use, unless the disk is full. Raises ConfigError."""
+        try:
+            self.update(lambda seat: replace(seat, used_at=max(at, seat.used_at)))
+        except ConfigError as error:
+            cause = error.__cause__
+            is_full = isinstance(cause, OSError) and cause.errno in _NO_SPACE
+            # Without a lock file, any number of programs could use the seat at the same time.
+            if not is_full or self._use.file is None:
+                raise
+
     def take(self) -> bool:
         """Lock the loan for exclusive use, read its file again, and return True.
 
@@ -232,8 +246,9 @@ class StoredSeat:
         if file is None or not group:
             return True
         try:
-            file.truncate(0)
-            file.write(group.encode())
+            if not _names_group(file, group):
+                file.truncate(0)
+                file.write(group.encode())
         except OSError:
             return True  # the disk is full: nobody is admitted
         return self.join(group)
@@ -246,10 +261,7 @@ class StoredSeat:
         """
         if group and self._acquire(self._use, shared=True):
             self.group = group
-            if (file := self._use.file) is None:
-                return True
-            file.seek(0)
-            if file.read(len(group) + 1) == group.encode():
+            if (file := self._use.file) is None or _names_group(file, group):
                 return True
         self._use.release()
         return False
@@ -258,6 +270,11 @@ class StoredSeat:
         """Release both locks of the loan: the lock for using it, and the lock for writing it."""
         self._use.release()
         self._change.release()
+
+
+def _names_group(lock_file: BinaryIO, group: str) -> bool:
+    lock_file.seek(0)
+    return lock_file.read(len(group) + 1) == group.encode()
 
 
 def _write(path: Path, content: bytes) -> None:

@@ -239,9 +239,7 @@ def take_seat(
             continue
         try:
             # Written again, so that a clock that is set back later is noticed.
-            stored.update(
-                lambda seat: replace(seat, used_at=max(wall_clock.read_clock(), seat.used_at))
-            )
+            stored.note_use(wall_clock.read_clock())
         except ConfigError as error:
             stored.release()
             reasons.append(str(error))

@@ -395,13 +395,13 @@ def test_a_disk_that_fills_up_meanwhile_gives_the_seat_back(state: Path) -> None
 
 
 @contextmanager
-def room_for(size: int) -> Iterator[None]:
+def room_for(size: int, code: int = errno.ENOSPC) -> Iterator[None]:
     """Let the disk have room for so many bytes; that nothing half-written stays is tested apart."""
 
     def limited(write: Callable[[str, bytes], object]) -> Callable[[str, bytes], None]:
         def attempt(path: str, content: bytes) -> None:
             if len(content) > size:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
+                raise OSError(code, os.strerror(code), path)
             write(path, content)
 
         return attempt
@@ -411,6 +411,45 @@ def room_for(size: int) -> Iterator[None]:
         patch.object(borrowed_files, "replace_file", limited(atomic_write.replace_file)),
     ):
         yield
+
+
+@pytest.fixture
+def loan_file(triad: FakeTriad) -> Iterator[Path]:
+    with Client(triad.servername) as office:
+        yield Path(office.borrow("X", for_s=DAY_S).path)
+        office.return_borrowed("X")
+
+
+@pytest.mark.usefixtures("loan_file")
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
+def test_a_borrowed_seat_works_on_a_full_disk(code: int) -> None:
+    """The lock and the stored time of last use still apply."""
+    with Client(DEAD) as laptop, room_for(0, code):
+        with laptop.checkout("X", timeout=0) as lease:
+            assert lease.is_borrowed
+            with pytest.raises(NoServerReachable, match="another program uses it"):
+                laptop.checkout("X", timeout=0)
+        with pytest.raises(ConfigError, match="cannot be written"):
+            laptop.return_borrowed("X", timeout=0)
+        earlier_s = datetime.now(UTC).timestamp() - 9 * DAY_S
+        with (
+            patch("palclient.client.wall_clock.read_clock", lambda: earlier_s),
+            pytest.raises(NoServerReachable, match="clock"),
+        ):
+            laptop.checkout("X", timeout=0)
+
+
+@pytest.mark.parametrize("code, has_lock", [(errno.EACCES, True), (errno.ENOSPC, False)])
+def test_a_write_protected_or_unlockable_seat_is_not_used(loan_file, code, has_lock) -> None:
+    if not has_lock:
+        loan_file.with_suffix(".lock").unlink()
+        loan_file.with_suffix(".lock").mkdir()
+    with (
+        Client(DEAD) as laptop,
+        room_for(0, code),
+        pytest.raises(NoServerReachable, match="cannot be written"),
+    ):
+        laptop.checkout("X", timeout=0)
 
 
 @pytest.mark.parametrize("size, sent", [(100, []), (600, ["PUT", "DELETE"])])
@@ -428,18 +467,6 @@ def test_a_full_disk_takes_no_seat(state: Path, size: int, sent: list[str]) -> N
         assert asked == sent
         assert client.borrowed() == ()
         assert not [path for path in state.rglob("*") if path.is_file()]
-
-
-def test_a_full_disk_neither_uses_nor_loses_a_borrowed_seat(triad: FakeTriad) -> None:
-    """B5 needs a note of each use, and B3 one of the return."""
-    with Client(triad.servername) as client, Client(DEAD) as away:
-        client.borrow("X", for_s=DAY_S)
-        with room_for(100), pytest.raises(NoServerReachable, match="cannot be written"):
-            away.checkout("X", timeout=0)
-        with room_for(100), pytest.raises(ConfigError, match="cannot be written"):
-            away.return_borrowed("X", timeout=0)
-        away.checkout("X", timeout=0).checkin()
-        client.return_borrowed("X")
 
 
 class LostReturns(httpx.HTTPTransport):
