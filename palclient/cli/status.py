@@ -223,13 +223,8 @@ def _explain_no_master(triad: TriadStatus, *, is_saved: bool) -> str:
         )
     if len(triad.nodes) == 1 and (is_saved or not triad.nodes[0].reachable):
         return "No server serves licenses."
-    if reason := _explain_running(triad.nodes):
-        return f"No server serves licenses: {reason}."
-    reason = (
-        "two of the three must be running and reach each other"
-        if len(triad.nodes) > 1
-        else "SERVERNAME names this one alone"
-    )
+    too_few = "two of the three must be running and reach each other"
+    reason = _explain_running(triad.nodes) or too_few
     return f"No server serves licenses: {reason}."
 
 
@@ -237,9 +232,14 @@ def _explain_running(nodes: Sequence[NodeStatus]) -> str:
     """Say why nobody serves, if the cause is not just that too few servers run."""
     running = [node for node in nodes if node.reachable]
     kinds = {kind for node in running for kind, _ in node.warnings}
+    if running and all(len(node.triad) == 1 for node in running):
+        details = "the warnings say why" if "triad" in kinds else "palclient doctor says why"
+        return f"the server runs, but grants no seats at the moment; {details}"
     if any(node.quorum for node in running):
         details = "; if that lasts, see the warnings" if kinds & {"etcd", "triad"} else ""
         return f"the servers reach each other, but have not elected a master yet{details}"
+    if len(nodes) == 1:
+        return "SERVERNAME names this one alone, and it has no quorum"
     if len(running) < 2:
         return ""
     if "etcd" in kinds:

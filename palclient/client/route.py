@@ -167,9 +167,7 @@ def isolate(context: RequestContext) -> RequestContext:
     """
     if context.via.verifier is None:
         return context
-    knowledge = Knowledge(context.knowledge.topology, new_lock())
-    knowledge.heard = context.knowledge.heard
-    return replace(context, knowledge=knowledge, get_route=None)
+    return replace(context, knowledge=context.knowledge.isolated(), get_route=None)
 
 
 def draw_random() -> float:

@@ -11,7 +11,7 @@ Why a lease is never valid after its master has freed the seat:
 2. Validity is computed from the clock when it is read (`LeaseRecord.is_valid`), so it is right
    even if no thread has run.
 3. Only the answer of a master of the newest known term counts (`topology.is_current`). A deposed
-   master cannot extend a lease.
+   master cannot extend a lease. The known term falls only after a confirmed `rollback`.
 4. A repeated request has the same id, so it takes no second seat. A returned id is never used
    again, since a late copy of its return would free the new seat (`LeaseTable._give_back`).
 5. Only `LeaseTable` changes a lease, under one lock, and by the transitions in `lease_states`.
@@ -22,8 +22,8 @@ Where to change what:
     the leases        lease_table, lease_record, lease_states, lease_timing,
                       source_choice (the order of license file, servers, loan and trial)
     finding a master  routing (the usual case), server_selection (the search), schedule, parking,
-                      retry, attempt_log, topology (what is known), batch_size, identity
+                      retry, attempt_log, topology (what is known), rollback, batch_size, identity
     the wire          protocol, json_fields, borrowing (loans and their files), signatures,
-                      gateways
+                      status_request, gateways
     errors            error_messages
 """

@@ -81,6 +81,18 @@ BUSY = ({"overloaded"}, {"overloaded", "not-master"})
 # A master whose storage has failed still renews seats, and refuses checkouts with these words.
 CANNOT_STORE = "cannot store seats"
 
+# How the refusals of a server that is not master begin if it knows no more specific cause.
+NO_PEERS = ("This node can talk to neither of the others", "This node has no quorum", "no-quorum")
+NO_MASTER_YET = ("No master ", "The triad has no master", "electing")
+
+# An error's message and its advice.
+OVERLOADED = (
+    "The master license server is overloaded",
+    "Try again later, and check the load of that server.",
+)
+NOT_GRANTING = "No license server can grant seats at the moment"
+FIX_CAUSE = "Fix the cause that the server reports above; its log has the details."
+
 # For each outcome that makes a server unusable: the error's message, and the advice.
 NOT_USABLE = {
     Outcome.NO_PROXY.value: (
@@ -175,9 +187,9 @@ def find_denial(ended: Unanswered, feature: str = "") -> CheckoutDenied | None:
             probes=ended.probes,
             advice=NOT_BOUGHT,
         )
-    answers = {probe.endpoint: probe for probe in ended.probes if probe.answered}.values()
+    answers = _list_last_responses(ended.probes)
     if answers and all(probe.outcome == UNAUTHORIZED for probe in answers):
-        first = next(iter(answers))
+        first = answers[0]
         return explain_access(first.detail, str(first.endpoint), feature)
     return None
 
@@ -263,7 +275,7 @@ def explain_unavailable(
     """
     tried = f"tried {request.name} for {ended.took_s:.1f} s"
     kind: type[TriadUnavailable]
-    if any(each.outcome == "overloaded" and CANNOT_STORE in each.detail for each in ended.probes):
+    if cannot_store(ended.probes):
         kind = CheckoutTimeout
         what = "The license server cannot store seats: its disk or its database is full, or fails"
         advice = "Its administrator must free space there; its log has the details."
@@ -275,18 +287,10 @@ def explain_unavailable(
         )
     elif ended.master_named or master_answered:
         kind = CheckoutTimeout
-        what = "A license server is serving, but this computer got no answer from it"
-        advice = "Check the network and the firewall between this computer and that server."
-        if {probe.outcome for probe in ended.probes} in BUSY:
-            what = "The master license server is overloaded"
-            advice = "Try again later, and check the load of that server."
+        what, advice = _explain_silent_master(ended)
     elif ended.answered:
         kind = NoQuorum
-        what = "License servers answered, but none may serve: no quorum"
-        advice = (
-            "Two of the three servers must run and reach each other: start the missing ones, or"
-            " repair the network between them."
-        )
+        what, advice = _explain_refusals(ended)
     elif any(probe.outcome in NOT_UNDERSTOOD for probe in ended.probes):
         kind = NoServerReachable
         what = "No answer came from a license server"
@@ -310,6 +314,73 @@ def explain_unavailable(
     servers = "\n".join(_format_servers(ended.probes))
     advice = " ".join(dict.fromkeys([*_list_advice(ended.probes), advice]))
     return kind(f"{what} ({tried}):\n{servers}", probes=ended.probes, advice=advice)
+
+
+def cannot_store(probes: tuple[Probe, ...]) -> bool:
+    """Return whether a master has refused one of these attempts because its storage fails."""
+    return any(each.outcome == "overloaded" and CANNOT_STORE in each.detail for each in probes)
+
+
+def names_cause(detail: str) -> bool:
+    """Return whether a refusal says more than that the peers or a master are missing."""
+    return bool(detail) and not detail.startswith((*NO_PEERS, *NO_MASTER_YET))
+
+
+def _explain_silent_master(ended: Unanswered) -> tuple[str, str]:
+    """Return the message and the advice if a master is known, but has not served the request."""
+    if ended.may_be_rolled_back:
+        return _explain_rollback(ended)
+    if {probe.outcome for probe in ended.probes} in BUSY:
+        return OVERLOADED
+    if ended.answered == ended.servers and _has_cause(ended):
+        return NOT_GRANTING, FIX_CAUSE
+    return (
+        "A license server is serving, but this computer got no answer from it",
+        "Check the network and the firewall between this computer and that server.",
+    )
+
+
+def _explain_refusals(ended: Unanswered) -> tuple[str, str]:
+    """Return the message and the advice if servers have responded, but none has named a master."""
+    outcomes = {probe.outcome for probe in _list_last_responses(ended.probes)}
+    if ended.may_be_rolled_back:
+        return _explain_rollback(ended)
+    if _has_cause(ended):
+        return NOT_GRANTING, FIX_CAUSE
+    if outcomes == {"overloaded"}:
+        return "The license server is overloaded", OVERLOADED[1]
+    # Only a server of a triad lacks a quorum without naming a cause.
+    if 2 * ended.answered > ended.servers and "no-quorum" not in outcomes:
+        return NOT_GRANTING, "Try again shortly. If this continues, run palclient doctor."
+    return (
+        "License servers answered, but none may serve: no quorum",
+        (
+            "Two of the three servers must run and reach each other: start the missing ones, or"
+            " repair the network between them."
+        ),
+    )
+
+
+def _explain_rollback(ended: Unanswered) -> tuple[str, str]:
+    what = "The license server is in an outdated term, as after a rollback to a snapshot or backup"
+    if ended.is_rollback_pending:
+        return what, "Try again in ten seconds, when this process can confirm the rollback."
+    return what, (
+        "No majority of the servers has confirmed a rollback. If this computer reaches only one"
+        " server of a triad, as behind a load balancer, restart the application or list every"
+        " server in SERVERNAME."
+    )
+
+
+def _has_cause(ended: Unanswered) -> bool:
+    return any(
+        probe.outcome in {"no-quorum", "electing"} and names_cause(probe.detail)
+        for probe in _list_last_responses(ended.probes)
+    )
+
+
+def _list_last_responses(probes: tuple[Probe, ...]) -> list[Probe]:
+    return list({probe.endpoint: probe for probe in probes if probe.answered}.values())
 
 
 def with_names(advice: str, findings: tuple[IdentityFinding, ...], names: tuple[str, ...]) -> str:

@@ -2,7 +2,7 @@
 
 ``docs/reference/protocol.md`` and ``openapi.yaml`` are the contract; the servers implement it with
 code of their own. Each request class builds its own HTTP request and parses its own replies. The
-requests for status and usage are in ``reports.py``, and those for loans in ``borrowing.py``. A
+other requests are in ``status_request.py``, ``reports.py`` (usage) and ``borrowing.py``. A
 malformed reply raises ``InvalidReplyError``, and counts as no answer.
 """
 

@@ -1,4 +1,4 @@
-"""Status and usage: the requests, their replies, and the flows that fetch them.
+"""The flows that fetch status and usage, and the usage request with its reply.
 
 Durations are in seconds, and instants are readings of the client's monotonic clock. Nothing here
 blocks: the flows only yield what to send and how long to wait.
@@ -25,14 +25,12 @@ from palclient.core.flow import (
 )
 from palclient.core.identity import IdentityFinding, compare_answers, find_main_triad
 from palclient.core.json_fields import (
-    MAX_TEXT,
     InvalidReplyError,
     as_object,
     read_array,
     read_int,
     read_object,
     read_printable,
-    read_role,
     read_seconds,
     read_text,
 )
@@ -53,6 +51,7 @@ from palclient.core.server_selection import (
     RequestContext,
     Unanswered,
 )
+from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.topology import NodeFailed, observe
 from palclient.errors import TriadUnavailable
 from palclient.models import (
@@ -60,101 +59,10 @@ from palclient.models import (
     Holder,
     NodeStatus,
     Reservation,
-    Role,
     SeatHolder,
     TriadStatus,
 )
-from palclient.text.excerpt import printable
 from palclient.values import Value, replace
-
-# The maximum number of configuration digests that are read from a status.
-MAX_PARTS = 10
-
-
-class StatusReply(Value):
-    """What a node reports about itself and its triad.
-
-    A newer server may send a ``state`` that this client does not know. The client then treats the
-    node as not being master.
-    """
-
-    sender: NodeInfo
-    state: str
-    quorum: bool
-    master: Role | None
-    triad: tuple[str, ...]
-    primary_is_master: bool
-    heartbeat_interval_s: float
-    failover_s: float
-    software: str
-    server_time: str = ""
-    configuration: tuple[tuple[str, str], ...] = ()
-    hears: tuple[Role | None, ...] | None = None
-    warnings: tuple[tuple[str, str], ...] = ()
-    advice: tuple[str, ...] = ()
-
-    @property
-    def serves(self) -> bool:
-        """Whether the node reports that it is master and has a quorum."""
-        return self.state == "master" and self.quorum
-
-
-class StatusRequest(Value):
-    """Ask a node for its own state."""
-
-    name: ClassVar[str] = "status"
-    ids: ClassVar[tuple[str, ...]] = ()
-    features: ClassVar[Mapping[str, str]] = NO_FEATURES
-
-    def http(self) -> tuple[str, str, None]:
-        """Return the HTTP method and path of the status request, which has no body."""
-        return "GET", "/v1/status", None
-
-    def reply(
-        self, sender: NodeInfo, body: Mapping[str, Any], answer: Answered
-    ) -> StatusReply | None:
-        """Parse a node's report about itself; None if the HTTP status is not 200."""
-        if answer.status != 200:
-            return None
-        return StatusReply(
-            sender=sender,
-            state=read_printable(body, "state"),
-            quorum=body.get("quorum") is True,
-            master=read_role(body, "master"),
-            triad=read_array(body, "triad", _read_entry),
-            primary_is_master=body.get("primary_is_master") is True,
-            heartbeat_interval_s=read_seconds(body, "heartbeat_interval_s", 0.0),
-            failover_s=read_seconds(body, "failover_s", 0.0),
-            software=read_printable(body, "software", ""),
-            server_time=read_printable(body, "server_time", ""),
-            configuration=_read_digests(body.get("configuration", {})),
-            hears=read_array(body, "hears", _read_role) if "hears" in body else None,
-            warnings=read_array(body, "warnings", _read_warning)[:MAX_PARTS],
-            advice=read_array(body, "advice", _read_advice)[:MAX_PARTS],
-        )
-
-
-def _read_digests(value: Any) -> tuple[tuple[str, str], ...]:
-    parts = as_object(value, "configuration")
-    names = sorted(parts)[:MAX_PARTS]
-    return tuple((printable(name, limit=MAX_TEXT), read_printable(parts, name)) for name in names)
-
-
-def _read_warning(value: Any) -> tuple[str, str]:
-    warning = as_object(value, "warnings")
-    return read_printable(warning, "kind"), read_printable(warning, "text")
-
-
-def _read_advice(value: Any) -> str:
-    return read_printable({"advice": value}, "advice")
-
-
-def _read_role(value: Any) -> Role | None:
-    return read_role({"hears": value}, "hears")
-
-
-def _read_entry(value: Any) -> str:
-    return read_printable({"triad": value}, "triad")
 
 
 def fetch_status(context: RequestContext, *, now: float, timeout_s: float) -> Flow[TriadStatus]:

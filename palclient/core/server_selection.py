@@ -14,9 +14,10 @@ standby's answer that names the master. The rules are:
 4. A node that did not answer gets the request again after ``RetryPolicy.delay_s``, without parking.
    A node that did answer may be asked to park the request again.
 5. The first answer of a current master ends the search, and all other calls are cancelled.
+6. If a master is not current, the search also checks for a rollback (``rollback.py``).
 
-Within ``RetryPolicy.probe_s``, a node gets at most three requests: one in its turn, one after a
-hint, and one to park.
+Within ``RetryPolicy.probe_s``, a node gets the request at most three times: in its turn, after a
+hint, and to park it.
 """
 
 from __future__ import annotations
@@ -42,9 +43,17 @@ from palclient.core.protocol import (
     encode,
 )
 from palclient.core.retry import JITTER, RandomSource, RetryPolicy
+from palclient.core.rollback import RollbackPoll
 from palclient.core.schedule import Schedule
-from palclient.core.topology import Knowledge, NodeFailed, Topology, is_current, observe
-from palclient.models import Probe
+from palclient.core.topology import (
+    Knowledge,
+    NodeFailed,
+    RejectedMaster,
+    Topology,
+    is_current,
+    observe,
+)
+from palclient.models import ROLES, Probe
 from palclient.values import Value, replace
 
 # A grace period in which the runner reports the calls that timed out at the deadline.
@@ -91,6 +100,9 @@ class Unanswered(Value):
         may_have_acted: True if a node may have carried out the request despite the failure.
         lacks_feature: True if the signed licenses of most nodes lack the requested feature, and no
             other node has answered.
+        servers: How many servers SERVERNAME names.
+        may_be_rolled_back: True if a master was rejected, and no node is in the current term.
+        is_rollback_pending: True if a majority was seen to follow that master.
     """
 
     probes: tuple[Probe, ...]
@@ -100,6 +112,9 @@ class Unanswered(Value):
     took_s: float
     now: float
     lacks_feature: bool = False
+    servers: int = len(ROLES)
+    may_be_rolled_back: bool = False
+    is_rollback_pending: bool = False
 
     @property
     def is_only_unsigned(self) -> bool:
@@ -174,6 +189,8 @@ class _NodeState:
         "held_again_at",
         "hint_followed_at",
         "hinted_term",
+        "is_current",
+        "is_rejected",
         "lacks_feature",
         "names_master",
         "paused_until",
@@ -184,6 +201,8 @@ class _NodeState:
     def __init__(self, *, has_answered: bool = False) -> None:
         self.failures = 0  # unanswered attempts in a row
         self.has_answered = has_answered
+        self.is_current = False  # its last answer had the newest known term
+        self.is_rejected = False  # it last answered as master, but is not current
         self.names_master = False  # its last answer named a master
         self.lacks_feature = False  # its last answer showed a license without the feature
         self.refuses_key = False  # its last answer refused the access key
@@ -225,6 +244,9 @@ class MasterSearch:
         self.failed_term = topology.failed_term
         self.may_have_acted = False
         self.calls = 0
+        # The latest poll about each rejected master, by node, and the calls still to be started.
+        self.polls: dict[int, RollbackPoll] = {}
+        self.poll_calls: list[Call] = []
 
     # --- where to ask next ---
 
@@ -234,7 +256,7 @@ class MasterSearch:
         A node that still has to answer an earlier call is skipped.
         """
         self._suspect_late_master(now)
-        start: list[Call] = []
+        start, self.poll_calls = self.poll_calls, []
         if now < self.deadline:
             for node in self.schedule.due(now):
                 if not self._is_asked(node):
@@ -360,9 +382,11 @@ class MasterSearch:
         served = None
         if not isinstance(event, Woke):
             attempt = self.open.pop(event.call_id, None)
-            # None: the call was cancelled while its end was on its way.
+            # None: the call belongs to a poll, or was cancelled while its end was on its way.
             if attempt is not None:
                 served = self._handle_end(attempt, event)
+            else:
+                self._handle_poll_end(event)
         return served or (self._give_up(event.now) if self._is_over(event.now) else None)
 
     def _handle_end(self, attempt: Attempt, event: Answered | Failed) -> Served | None:
@@ -455,6 +479,11 @@ class MasterSearch:
                 ids=ids,
                 may_have_acted=self.may_have_acted or is_unanswered,
             )
+        node = self.nodes[index]
+        node.is_current = is_current(topology, reply)
+        node.is_rejected = bool(reply.serves)
+        if node.is_rejected:
+            self._start_poll(self.context.knowledge.note_rejected(index, reply.sender), now)
         if isinstance(reply, Problem):
             self._note(attempt, now, reply.name, reply.words, answered=True)
             self._handle_problem(attempt, reply, now)
@@ -464,6 +493,33 @@ class MasterSearch:
                 attempt, now, "stale master", "its term is over, or two nodes serve in it"
             )
         return None
+
+    def _start_poll(self, master: RejectedMaster, now: float) -> None:
+        """Plan the status requests that show whether the cluster follows a rejected master."""
+        last = self.polls.get(master.node)
+        if now >= self.deadline or (last is not None and not last.may_repeat(now)):
+            return
+        if last is not None:
+            self.cancelled += last.open
+        poll = self.polls[master.node] = RollbackPoll(
+            self.context.knowledge, master, now=now, deadline=self.deadline, first_id=self.calls + 1
+        )
+        self.calls += len(poll.open)
+        self.poll_calls += poll.open.values()
+
+    def _handle_poll_end(self, event: Answered | Failed) -> None:
+        poll = next((each for each in self.polls.values() if event.call_id in each.open), None)
+        if poll is None:
+            return
+        poll.take(event)
+        topology = self.context.knowledge.topology
+        if topology.generation != self.generation:
+            self._restart(topology, event.now)
+            # Also a search that asks each node only once repeats its rejected request.
+            self.schedule = Schedule(topology.order, alone_until=event.now, once=self.once)
+
+    def _list_poll_ids(self) -> list[int]:
+        return [number for poll in self.polls.values() for number in poll.open]
 
     def _ignore_reply(self, attempt: Attempt, now: float, outcome: str, detail: str) -> None:
         """Record an unusable reply, such as a deposed master's, as a failed attempt of the search.
@@ -476,14 +532,16 @@ class MasterSearch:
         self.schedule.ask_others(now)
 
     def _restart(self, topology: Topology, now: float) -> None:
-        """Begin the search anew, since another cluster now answers at the triad's addresses.
+        """Begin the search anew, since the cluster was replaced or rolled back.
 
-        The terms and failures seen so far belong to the old cluster, and no longer count.
+        The terms and failures seen so far no longer count.
         """
         self.generation = topology.generation
         self.failed_term = topology.failed_term
-        self.cancelled += self.open
+        self.may_have_acted |= any(each.parking is None for each in self.open.values())
+        self.cancelled += [*self.open, *self._list_poll_ids()]
         self.open.clear()
+        self.polls.clear()
         self.nodes = [_NodeState(has_answered=node.has_answered) for node in self.nodes]
         self.schedule.ask_all(now)
 
@@ -575,14 +633,17 @@ class MasterSearch:
 
     def list_open_calls(self) -> tuple[int, ...]:
         """Return the ids of the unfinished HTTP calls, to be cancelled when the search ends."""
-        return (*self.cancelled, *self.open)
+        unstarted = {call.id for call in self.poll_calls}
+        polling = [number for number in self._list_poll_ids() if number not in unstarted]
+        return (*self.cancelled, *self.open, *polling)
 
     @property
     def _over_at(self) -> float:
         return self.deadline + (LAST_EVENTS_S if self.open else 0.0)
 
     def _is_over(self, now: float) -> bool:
-        is_exhausted = self.once and not self.open and self.schedule.is_exhausted
+        is_waiting = self.open or self._list_poll_ids()
+        is_exhausted = self.once and not is_waiting and self.schedule.is_exhausted
         # One node that lacks the feature is not enough: it may be a wrong entry of SERVERNAME.
         is_denied = self._most_lack_feature or any(node.refuses_key for node in self.nodes)
         has_ended = [node.failures or node.lacks_feature or node.refuses_key for node in self.nodes]
@@ -623,7 +684,11 @@ class MasterSearch:
             self.may_have_acted = True
             detail = "held the request" if attempt.parking else "no answer"
             self._note(attempt, now, Outcome.TIMED_OUT.value, detail, answered=False)
+        is_outdated = not any(node.is_current for node in self.nodes)
         return Unanswered(
+            servers=len(self.nodes),
+            may_be_rolled_back=is_outdated and any(node.is_rejected for node in self.nodes),
+            is_rollback_pending=any(poll.master.agreed_at < inf for poll in self.polls.values()),
             lacks_feature=self._most_lack_feature,
             probes=self.log.probes(),
             answered=sum(node.has_answered for node in self.nodes),

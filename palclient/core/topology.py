@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from math import inf
 
 from palclient.core.batch_size import UNLIMITED, BatchSize
 from palclient.core.flow import Call, HttpRequest
@@ -64,7 +65,7 @@ class Topology(Value):
         failed_term: The highest term whose master has failed. The client does not follow a node
             that still points to the master of that term.
         disputed_term: A term in which two nodes answered as master. Neither of them is believed.
-        generation: How many times the servers' cluster id has changed.
+        generation: How many times the cluster was replaced or rolled back.
         round_trip_s: How long an answer takes over the network; 0 if that is short or unknown.
         batch: The limit on the checkout ids in one renewal or return.
     """
@@ -250,7 +251,8 @@ def _with_failure(topology: Topology, failure: NodeFailed) -> Topology:
     if node.port != node.endpoint.port:
         # A node without a port in SERVERNAME may come back on another one.
         topology = _with_changed(topology, failure.node, port=node.endpoint.port)
-    if failure.term is None:
+    # A term above the known one is from a request that was sent before a rollback.
+    if failure.term is None or failure.term > topology.term:
         return topology
     has_failed = topology.master == failure.node and topology.term <= failure.term
     return replace(
@@ -339,6 +341,29 @@ def _with_changed(topology: Topology, index: int, **changes: object) -> Topology
     return replace(topology, nodes=tuple(nodes))
 
 
+class RejectedMaster:
+    """A node that serves in an outdated or disputed term, perhaps after a rollback.
+
+    Attributes:
+        agreed_at: When a majority was first seen to follow it; ``inf`` until then.
+    """
+
+    __slots__ = ("agreed_at", "node", "sender")
+
+    def __init__(self, node: int, sender: NodeInfo) -> None:
+        self.node = node
+        self.sender = sender
+        self.agreed_at = inf
+
+    def is_refuted_by(self, answer: NodeAnswered) -> bool:
+        """Return whether a response shows a higher term, or another master in the same term."""
+        own, other = self.sender, answer.sender
+        if other.cluster != own.cluster:
+            return answer.node == self.node
+        is_rival = bool(answer.serves) and other.term == own.term and other.role is not own.role
+        return other.term > own.term or is_rival
+
+
 class Knowledge:
     """Holds what a client knows of its servers and their master, and tells listeners of changes.
 
@@ -358,6 +383,7 @@ class Knowledge:
         "_on_cluster_replaced",
         "_on_master_changed",
         "_on_nodes_changed",
+        "_rejected",
         "_served",
         "heard",
         "topology",
@@ -380,6 +406,15 @@ class Knowledge:
         # For each node that was asked: the cluster id in its last answer, and whether it answered
         # as master. The cluster id is None if the last request to that node failed.
         self.heard: dict[int, tuple[str | None, bool]] = {}
+        # The evidence for a rollback, by node. It is kept until it is refuted or accepted.
+        self._rejected: dict[int, RejectedMaster] = {}
+
+    def isolated(self) -> Knowledge:
+        """Return a copy without listeners, whose updates leave this topology unchanged."""
+        other = Knowledge(self.topology, self._lock)
+        other.heard = self.heard
+        other._rejected = self._rejected
+        return other
 
     @property
     def is_superseded(self) -> bool:
@@ -403,6 +438,8 @@ class Knowledge:
 
         The listeners are told of any change, and the new topology is returned.
         """
+        if self._rejected and isinstance(observation, NodeAnswered):
+            self.drop_refuted(observation)
         with self._lock:
             before = self.topology
             self.heard[observation.node] = (
@@ -412,6 +449,8 @@ class Knowledge:
             )
             topology = self.topology = updated(before, observation)
             changed = self._detect_master_change(topology)
+        if topology is before:
+            return topology
         if topology.generation != before.generation:
             self._on_cluster_replaced()
         if topology.nodes is not before.nodes:
@@ -419,6 +458,40 @@ class Knowledge:
         if changed is not None:
             self._on_master_changed(changed)
         return topology
+
+    def note_rejected(self, node: int, sender: NodeInfo) -> RejectedMaster:
+        """Record that ``node`` serves but is not current; return the evidence about it so far."""
+        with self._lock:
+            known = self._rejected.get(node)
+            if known is None or known.sender != sender:
+                known = self._rejected[node] = RejectedMaster(node, sender)
+            return known
+
+    def drop_refuted(self, answer: NodeAnswered) -> None:
+        """Discard the evidence for a rollback that this response contradicts."""
+        with self._lock:
+            for master in list(self._rejected.values()):
+                if master.is_refuted_by(answer):
+                    self._rejected.pop(master.node, None)
+
+    def accept_rollback(self, master: RejectedMaster) -> None:
+        """Adopt the term of ``master``, and forget the later ones, unless it was refuted since."""
+        with self._lock:
+            before = self.topology
+            is_refuted = self._rejected.get(master.node) is not master
+            if is_refuted or master.sender.cluster != before.cluster:
+                return
+            # Not cleared in place: `isolated` copies need the evidence for their own topology.
+            self._rejected = {}
+            self.topology = replace(
+                before,
+                term=master.sender.term,
+                master=None,
+                claimant=None,
+                failed_term=0,
+                disputed_term=-1,
+                generation=before.generation + 1,
+            )
 
     def _detect_master_change(self, topology: Topology) -> MasterChanged | None:
         if topology.master is None or self._served == (topology.master, topology.term):

@@ -22,10 +22,14 @@ class Verdict(Enum):
 
 
 class Reason(Value):
-    """Something that a check can find: how bad it is, and what to do."""
+    """Something that a check can find: how bad it is, and what to do.
+
+    A special case with its own advice is reported under the stable name in ``case_of``.
+    """
 
     verdict: Verdict
     advice: str
+    case_of: str = ""
 
 
 class CheckKind(Value):
@@ -37,8 +41,8 @@ class CheckKind(Value):
     reasons: dict[str, Reason]
 
 
-def _failure(advice: str) -> Reason:
-    return Reason(verdict=Verdict.FAILURE, advice=advice)
+def _failure(advice: str, *, case_of: str = "") -> Reason:
+    return Reason(verdict=Verdict.FAILURE, advice=advice, case_of=case_of)
 
 
 def _warning(advice: str) -> Reason:
@@ -221,12 +225,14 @@ QUORUM = CheckKind(
     subject="each server reaches the others",
     reasons={
         "no-quorum": _failure(
-            "Remove the cause that the server names. If it reaches no other server, start those, or"
-            " open the network between the three."
+            "The server reaches no other server. Start those, or open the network between the"
+            " three."
+        ),
+        "named-cause": _failure(
+            "Fix the cause that the server reports. Its log has the details.", case_of="no-quorum"
         ),
         "not-ready": _warning(
-            "The server is not ready for a failover. Repeat this in a minute, and then see its"
-            " warnings."
+            "The server is not ready to serve. Repeat this in a minute, and then see its warnings."
         ),
         "cut-link": _warning(
             "Open the network between these two servers, in both directions: see both firewalls."
@@ -241,7 +247,10 @@ MASTER = CheckKind(
     name="master",
     subject="one server is master, and the others follow it",
     reasons={
-        "no-master": _failure("Repair what is reported above. Two of the three servers must run."),
+        "no-master": _failure("Repair what the other checks report."),
+        "too-few": _failure(
+            "Repair what is reported above. Two of the three servers must run.", case_of="no-master"
+        ),
         "unreachable-master": _failure(
             "The servers have a master that this computer does not reach. Repair what is reported"
             " above."
@@ -289,6 +298,11 @@ SEAT = CheckKind(
     subject="a seat can be checked out and returned",
     reasons={
         "overloaded": _failure(_OVERLOADED),
+        "cannot-store": _failure(
+            "The server cannot store seats. Free space on its disk or in its database; its log has"
+            " the details.",
+            case_of="overloaded",
+        ),
         "expired": _failure(_NEW_LICENSE),
         "excluded": _failure(
             "Change the options file of the servers. Another user or computer may be let in: repeat"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta
 
+from palclient.core.error_messages import cannot_store, names_cause
 from palclient.core.flow import Outcome
 from palclient.core.identity import Mismatch, compare_configuration, compare_links
 from palclient.core.ttl_check import least_ttl_s, outlasts
@@ -25,7 +26,7 @@ _UNITS = ((86400, "days"), (3600, "h"), (60, "min"))
 # These reasons quote a file, a variable, a certificate or another program, with any names in them.
 _QUOTING = frozenset(
     "invalid ini-warning overridden hidden outranked not-trusted other-service not-signed error"
-    " lmstat-warning"
+    " lmstat-warning cannot-store"
     " warning other-servers down vendor-daemon excluded denied overloaded no-answer no-seat".split()
 )
 
@@ -104,7 +105,7 @@ def _make_check(kind: CheckKind, result: Assessment, *, may_quote: bool) -> Chec
         code=kind.code,
         name=kind.name,
         verdict=reasons[0].verdict if reasons else Verdict.OK,
-        reason=found[0][0] if found else "",
+        reason=(reasons[0].case_of or found[0][0]) if found else "",
         found=printable(hide_secrets("\n".join(text for _, text in found) or summary), keep="\n"),
         advice=" ".join(dict.fromkeys(reason.advice for reason in reasons)),
     )
@@ -360,10 +361,11 @@ def _list_outside_quorum(facts: Facts, nodes: Iterable[NodeStatus]) -> Iterator[
         elif node.detail:
             yield "vendor-daemon", f"{node.endpoint}: {node.detail}"
         elif node.state == "no_quorum":
-            yield (
-                "no-quorum",
-                f"{node.endpoint}: {facts.reasons.get(node.endpoint, 'it has no quorum')}",
-            )
+            cause = facts.reasons.get(node.endpoint, "")
+            if len(node.triad) == 1 or names_cause(cause):
+                yield "named-cause", f"{node.endpoint}: {cause or 'it grants no seats'}"
+            else:
+                yield "no-quorum", f"{node.endpoint}: {cause or 'it has no quorum'}"
 
 
 def _check_master(facts: Facts) -> Assessment:
@@ -383,7 +385,10 @@ def _check_master(facts: Facts) -> Assessment:
     if named is not None:
         text = f"The {named.value} is master, and cannot be used from here"
         return "", [("unreachable-master", text)]
-    return "", [("no-master", "No server is master: none serves licenses")]
+    running = [node for node in triad.nodes if node.reachable]
+    is_triad = len(triad.nodes) > 1 and all(len(node.triad) != 1 for node in running)
+    reason = "too-few" if is_triad and len(running) < 2 else "no-master"
+    return "", [(reason, "No server is master: none serves licenses")]
 
 
 def _check_clocks(facts: Facts) -> Assessment:
@@ -478,6 +483,8 @@ def _check_seat(facts: Facts) -> Assessment:
     if facts.flexnet is not None:
         return _FLEXNET
     error = facts.seat_error
+    if isinstance(error, TriadUnavailable) and cannot_store(error.probes):
+        return "", [("cannot-store", error.message)]
     if error is not None:
         return "", [(_classify_error(error), error.message)]
     if not facts.is_complete:

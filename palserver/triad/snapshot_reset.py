@@ -2,7 +2,8 @@
 
 That happens when virtual machines are reset to snapshots of their disks. etcd and all local copies
 of the seat table then agree on an old term, so no server sees a fault. But running programs
-remember a higher term. They refuse the master as outdated, and go on searching.
+remember a higher term. They refuse the master as outdated: for ten seconds
+(`palclient.core.rollback`), or indefinitely if they are older than 0.7.0.
 
 Their requests reveal that in two ways. A program that saw the last master fail names that master's
 term in the header ``After-Term``. Any other program sends the same renewal again and again.
@@ -29,8 +30,9 @@ If it accepted the master's answer, it would not send that renewal again.
 COUNTED_LIMIT = 20_000
 
 _TEXT = (
-    "Running programs refuse the master as outdated, and lose their seats. That happens after all"
-    " three machines were reset to snapshots. If so, stop all three servers, delete the folder etcd"
+    "Running programs refuse the master as outdated, or did so in the last day. That happens after"
+    " all three machines were reset to snapshots. Clients from 0.7.0 on recover automatically,"
+    " except behind a load balancer. For the others, stop all three servers, delete the folder etcd"
     " in each state folder (with --etcd: the triad's keys), and start them again."
 )
 

@@ -19,7 +19,7 @@ PART = re.compile(r"(?<=<!-- checks -->\n).*?(?=<!-- end -->)", re.DOTALL)
 def section(kind: CheckKind) -> str:
     """Describe one check, and each thing that it can find."""
     rows = [
-        f"| `{name}` | {reason.verdict.value} | {reason.advice} |"
+        f"| `{reason.case_of or name}` | {reason.verdict.value} | {reason.advice} |"
         for name, reason in kind.reasons.items()
     ]
     table = ["| reason | result | what to do |", "|---|---|---|", *rows]

@@ -41,6 +41,7 @@ CHECKERS = {
     "needless loss": "a lease expired without a fault, or with a single fault at the nodes",
     "liveness": "some time after all faults have ended, a client's request is not granted",
     "forgery": "a client with the publisher's key accepts an answer that no node sent (K3)",
+    "false rollback": "a client accepts a lower term although no server was rolled back",
     "stopped": "the product or the simulator raised an exception",
 }
 
@@ -76,6 +77,7 @@ class Checks:
     _is_same_seat: bool = False  # the expected ``same_seat``, by the last answer
     _last_master: tuple[str, object] = ("", 0)
     _served_since: float = 0.0
+    _known_terms: dict[str, tuple[str | None, int]] = field(default_factory=dict)  # by client
     _unserved: set[str] = field(default_factory=set)
 
     def fail(self, checker: str, detail: str) -> None:
@@ -114,12 +116,20 @@ class Checks:
         That number grows only when a client receives something, so this is when to count.
         """
         self.deadlines_hold(client)
+        self._term_never_falls(client)
         held = sum([each.valid_seats() for each in self.clients if each.records or each.borrowed])
         if held > self.pool and self.users_share:
             held = self._shared_seats()
         if held > self.pool:
             who = [client.name for client in self.clients if client.valid_seats()]
             self.fail("over-issue", f"{held} of {self.pool} seats are held, by {who}")
+
+    def _term_never_falls(self, client: VirtualClient) -> None:
+        known = client.knowledge.topology
+        cluster, term = self._known_terms.get(client.name, (None, 0))
+        if known.cluster == cluster and known.term < term:
+            self.fail("false rollback", f"{client.name} went from term {term} to {known.term}")
+        self._known_terms[client.name] = known.cluster, known.term
 
     def _shared_seats(self) -> int:
         """Count the largest valid lease of each user."""

@@ -28,6 +28,8 @@ def answered(client: object, status: int, body: Mapping[str, Any]) -> str:
     """Describe a node's answer to a client."""
     if status >= 400:
         return f"refuses {client}: {body['type'].rsplit(':', 1)[-1]}"
+    if "state" in body:
+        return f"tells {client} that it is {body['state']} in term {body['term']}"
     if "seq" in body:
         return (
             f"{'grants' if status == 201 else 'confirms'} {body['id']}, number {body['seq']}, for"

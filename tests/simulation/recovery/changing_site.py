@@ -122,6 +122,7 @@ class ChangingSite:
         self.proxy, self.authority = None, "a"
         self.trouble, self.trouble_until = "", 0.0
         self.tls_writes = 0
+        self.was_rolled_back = False
         self.paths = {
             "named": folder / "named" / "client.ini",
             "app": folder / "app" / "palclient.ini",
@@ -291,6 +292,30 @@ class ChangingSite:
         """Restart a server with an empty disk, which makes it another cluster."""
         self.stop(server)
         shutil.rmtree(self.machines[server].folder / "state", ignore_errors=True)
+        self.start(server)
+
+    def snapshot(self, server):
+        """Save a server's state folder for `revert`, and restart the server."""
+        self._copy_state(server, "state", "snapshot")
+
+    def restore_backup(self, server):
+        """Restart a server as if from a backup of its database, which skips many terms."""
+        self.stop(server)
+        (self.machines[server].folder / "state" / "seats.mark").unlink(missing_ok=True)
+        self.start(server)
+
+    def revert(self, server):
+        """Roll a server back to its snapshot: the same cluster, usually in a lower term."""
+        self._copy_state(server, "snapshot", "state")
+        self.was_rolled_back = True
+
+    def _copy_state(self, server, source, target):
+        folder = self.machines[server].folder
+        self.stop(server)
+        if (folder / source).exists():
+            shutil.rmtree(folder / target, ignore_errors=True)
+            sockets = [each.name for each in (folder / source).rglob("*") if each.is_socket()]
+            shutil.copytree(folder / source, folder / target, ignore=lambda *_: sockets)
         self.start(server)
 
     def sell(self, server, sold):

@@ -23,6 +23,8 @@ def draw_history(seed):
     steps += [("call", client, "checkout") for client in draw.clients if rng.random() < 0.9]
     steps += [draw.hold() for _ in range(rng.randrange(5))]
     for _ in range(rng.choice([1, 1, 2, 2, 3, 5])):
+        # Chosen by the seed, so that the seeds which once found faults keep their histories.
+        steps += draw.rollback() if seed % 7 == 4 else []
         steps += draw.some(rng.randrange(3), draw.use) + draw.change()
     if rng.random() < 0.7:
         steps += [*draw.some(rng.randrange(2), draw.use), ("mend", draw.server)]
@@ -59,6 +61,12 @@ class _Draw:
             ("wait", pick([25, 70])),
         ]
         return [pick(uses)]
+
+    def rollback(self):
+        own = self.server
+        update = self.rng.choice([[("restore_backup", own)], [("start", own)] * 2])
+        calls = [("call", client, "checkout") for client in self.clients]
+        return [("snapshot", own), *update, *calls, *self.some(2, self.use), ("revert", own)]
 
     def change(self):
         pick, own = self.rng.choice, self.server

@@ -2,6 +2,7 @@
 
 The promise: once its site has stopped changing, a running program can within 30 seconds do
 whatever a new process with the same arguments could do. Only public calls are used here.
+After a rollback, an idle client may need a second call, ten seconds after its first.
 
 A client is written as words, such as "async keys trial": one of `KINDS`, and then its arguments.
 """
@@ -18,6 +19,7 @@ from palclient import AsyncClient, Client, ConfigError, Holder, PalError
 from tests.simulation.recovery import internals
 
 PROMISED_S = 30.0
+ROLLBACK_S = 10.0
 # A lease on its trial asks for a seat once a minute, with jitter.
 TRIAL_S = 75.0
 CLASSES = {"sync": Client, "async": AsyncClient}
@@ -228,7 +230,7 @@ class Program:
         checks += [partial(check, held) for held in self.held for check in lease_calls]
         # Leaves some leases alone, for the last look at what they do by themselves.
         for check in rng.sample(checks, min(len(checks), 8)):
-            self._expect(check)
+            self._expect(partial(self._allow_for_rollback, check))
         self._quiet_since = world.now
         self._new_results.clear()
         # A seat is given up at the latest after the promised time, and then ends within a ttl.
@@ -246,6 +248,16 @@ class Program:
             self._new_results.clear()
             self.world.wait(0.5)
         return check()
+
+    def _allow_for_rollback(self, check):
+        try:
+            check()
+        except BrokenPromise:
+            if not self.site.was_rolled_back:
+                raise
+            self.world.wait(ROLLBACK_S)
+            self._new_results.clear()
+            check()
 
     def _ask_new(self, caller, name):
         """Return the result of a call by a new client with the same arguments."""

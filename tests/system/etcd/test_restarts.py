@@ -78,7 +78,7 @@ def test_a_new_heartbeat_waits_for_the_restart_of_the_member(site):  # noqa: F81
 
 
 def test_a_reset_of_all_machines_to_snapshots_is_warned_of(site):  # noqa: F811
-    """The program has seen no master fail. The remedy in the warning lets it go on."""
+    """The program has seen no master fail. It recovers; the remedy for older ones also works."""
     site.start()
     wait_until_whole(site)
     site.close()
@@ -97,8 +97,10 @@ def test_a_reset_of_all_machines_to_snapshots_is_warned_of(site):  # noqa: F811
         for node in site.nodes:
             shutil.rmtree(node.state)
             node.state.with_name("snapshot").rename(node.state)
-        assert site.start().status()["term"] < lease.grant.term
+        term = lease.grant.term
+        assert site.start().status()["term"] < term
         wait_until(lambda: "reset to snapshots" in warnings(), "the warning", LIMIT_S)
+        wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", LIMIT_S)
         site.close()
         for node in site.nodes:
             shutil.rmtree(node.state / "etcd")

@@ -1,0 +1,73 @@
+"""Errors, ``status`` and ``doctor`` advise by the server's cause and by the size of the site."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
+from palclient.cli.status import _explain_no_master
+from palclient.diagnosis.checks import run_checks
+from palclient.diagnosis.facts import Facts
+from palclient.models import TriadStatus
+from palserver.model.parking import MasterHint
+from palserver.serving.master import READ_ONLY
+from tests.support.virtual.scripted_triad import SERVERS, Part, ScriptedTriad, down, overloaded
+
+SINGLE = "27000@lic1"
+CAUSE = "This server waits for a former server."
+
+
+def refusing(*, quorum, cause=""):
+    """Return a node that refuses in the words of palserver."""
+    hint = MasterHint(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
+    return Part(term=7, refusal=hint.refuse().body, holds=False)
+
+
+def fail(servers, part, kind=NoQuorum):
+    triad = ScriptedTriad(servers=servers)
+    triad.parts = [part, part, down()]
+    with pytest.raises(kind) as caught:
+        triad.checkout(timeout_s=2)
+    return caught.value
+
+
+def diagnose(**facts):
+    checks = run_checks(Facts(at=datetime.now(UTC), is_complete=True, **facts))
+    return {check.reason: check.advice for check in checks}
+
+
+@pytest.mark.parametrize("servers", [SINGLE, SERVERS])
+@pytest.mark.parametrize(
+    "part, advice",
+    [
+        (refusing(quorum=False, cause=CAUSE), "Fix the cause"),
+        (refusing(quorum=True, cause=CAUSE), "Fix the cause"),
+        (refusing(quorum=True), "Try again shortly"),
+        (overloaded(7, 1.0), "Try again later, and check the load"),
+        (refusing(quorum=False), "Two of the three"),
+    ],
+)
+def test_the_advice_of_an_error_follows_from_the_refusal(servers, part, advice):
+    assert fail(servers, part).advice.startswith(advice)
+
+
+@pytest.mark.parametrize("servers, size", [(SINGLE, 1), (SERVERS, 1), (SERVERS, 3)])
+def test_only_a_triad_is_told_to_run_two_of_three(servers, size):
+    config = find_servername(servers=servers)
+    first, *others = config.servername.endpoints
+    running = NodeStatus(endpoint=first, state="no_quorum", triad=tuple(SERVERS.split(",")[:size]))
+    stopped = [NodeStatus(endpoint=each, state="unreachable", outcome="refused") for each in others]
+    status = TriadStatus(nodes=(running, *stopped), master=None)
+    advice = diagnose(config=config, status=status)
+    summary = _explain_no_master(status, is_saved=False)
+    for text in (advice["no-quorum"], advice["no-master"], summary):
+        assert ("three" in text) == (size == 3)
+    assert "SERVERNAME" not in summary
+    with_cause = diagnose(config=config, status=status, reasons={first: CAUSE})
+    assert with_cause["no-quorum"].startswith("Fix the cause")
+
+
+def test_a_full_disk_is_not_blamed_on_load():
+    error = fail(SINGLE, Part(term=7, refusal=READ_ONLY.body, holds=False), CheckoutTimeout)
+    assert "Free space" in diagnose(seat_error=error)["overloaded"]
+    assert "load" in diagnose(seat_error=fail(SINGLE, overloaded(7, 1.0)))["overloaded"]
