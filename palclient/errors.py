@@ -341,8 +341,8 @@ class LeaseLost(PalError):
         reason: Why it was lost.
         last_confirmed_s_ago: Seconds since the last request that a master confirmed was sent.
         feature: The name of the feature, or empty.
-        cause: ``license-ended``, ``loan-ended``, the reason for which a master denied the seat
-            when it was claimed again, or empty.
+        cause: ``license-ended``, ``loan-ended``, ``not-running`` (the process could not renew), the
+            reason for which a master denied the seat when it was claimed again, or empty.
     """
 
     code = -41

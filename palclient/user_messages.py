@@ -97,6 +97,10 @@ LOSSES = {
         "Your administrator has taken back your license for {feature}. Save your work, and start"
         " the program again."
     ),
+    "not-running": mark(
+        "The license for {feature} could not be renewed because the program was not running: it was"
+        " busy or paused, or the computer was asleep. Save your work, and try again."
+    ),
     "loan-ended": mark(
         "The time for which you borrowed the license is over. Save your work, and connect to the"
         " network of your license server."

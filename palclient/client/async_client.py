@@ -24,6 +24,7 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime import threads
 from palclient.runtime.event_loop import LoopRun, require_loop, run
 from palclient.runtime.loop_event_dispatch import LoopEventDispatcher
+from palclient.runtime.reentry import is_reentrant
 from palclient.transport import AnyTransport
 
 if TYPE_CHECKING:  # a program without a server loads no transport
@@ -259,7 +260,9 @@ class AsyncLease(BaseLease):
         session = self._session
         if session.is_foreign:
             return
-        if not wait:
+        if is_reentrant():
+            self._defer_checkin()
+        elif not wait:
             session.return_later(self.id)
         else:
             await run(session.return_flow(self.id), session.transport)

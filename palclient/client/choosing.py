@@ -242,6 +242,7 @@ class Checkout(Choice, Generic[NewLease]):
         """Run the checkout. If it fails or is interrupted, give back any seats granted to it."""
         listeners = self.origin.session.family.listeners
         try:
+            self.origin.session.family.event_log.add(self._lease_id, self.request.feature)
             listener = listeners.bind(on_event)
             self.origin.session.register(self.request.id)
             if listener is not None:
@@ -251,6 +252,7 @@ class Checkout(Choice, Generic[NewLease]):
         except BaseException as error:
             session, can_wait = self.origin.session, not isinstance(error, GeneratorExit)
             listeners.remove(self._lease_id)
+            session.family.event_log.remove(self._lease_id)
             yield from session.abandon_flow(
                 self.request.id, may_be_taken=self._may_be_taken, can_wait=can_wait
             )

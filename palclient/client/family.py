@@ -9,13 +9,14 @@ from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
 from palclient import logs
+from palclient.client.event_log import EventLog
 from palclient.client.listeners import Listeners, Tally
 from palclient.client.route import UNSET, Address, Connector, Route
 from palclient.client.settings import Settings
 from palclient.config import Config
 from palclient.core.retry import RetryPolicy
 from palclient.core.topology import Knowledge
-from palclient.events import Event, Lost, MasterChanged
+from palclient.events import Event, MasterChanged
 from palclient.platforms.locks import new_lock
 from palclient.runtime.parent_check import new_parent_check
 from palclient.values import replace
@@ -80,6 +81,7 @@ class Family(Generic[Member]):
         self.sessions: list[Member] = []
         self.is_closed = False
         self.tally = Tally()
+        self.event_log = EventLog()
         self.lock = new_lock()
         self.loan_lock = new_lock()
         self.changing: Any = new_lock()
@@ -150,6 +152,7 @@ class Family(Generic[Member]):
 
     def _note_new_master(self, knowledge: Knowledge, event: MasterChanged) -> None:
         self.tally.add(failovers=1)
+        self.event_log.write(event)
         self.report(event, lambda session: session.route.knowledge is knowledge)
 
     def _note_new_cluster(self, knowledge: Knowledge) -> None:
@@ -158,13 +161,12 @@ class Family(Generic[Member]):
                 session.note_new_cluster()
 
     def report(self, event: Event, concerns: Callable[[Member], bool] | None = None) -> None:
-        """Log an event, and pass it to the ``on_event`` listeners. Does not block.
+        """Pass an event to the ``on_event`` listeners. Does not block.
 
         Pass ``concerns`` for an event that belongs to no single lease, such as a change of master.
         It is called with a session. If it returns True, the listeners of that session's leases get
         the event.
         """
-        logs.write("warning" if isinstance(event, Lost) else "info", "%r", event)
         self.wake_waiters()
         if concerns is None:
             self.listeners.deliver(event)

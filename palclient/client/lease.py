@@ -9,6 +9,7 @@ from palclient.client.lease_view import BaseLease
 from palclient.models import BorrowedSeat
 from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import monotonic
+from palclient.runtime.reentry import is_reentrant
 from palclient.runtime.thread_loop import LONG_SLICE_S
 from palclient.runtime.threads import run
 
@@ -73,11 +74,20 @@ class Lease(BaseLease):
         Blocks for at most 2 s. If no master has confirmed the return by then, a background thread
         keeps trying. With ``wait=False``, the background thread sends the return, and this method
         does not block.
+
+        Safe in finalizers and signal handlers. If one has interrupted palclient itself, the call
+        behaves as with ``wait=False``.
         """
+        # Compared by name, because module globals may be gone in a finalizer at exit.
+        if self._record.phase.name == "RETURNED":
+            return
         session = self._session
         if session.is_foreign:
             return
-        if not wait:
+        # ``wait_lost`` would miss the notification if it was interrupted while it held its lock.
+        if is_reentrant() or session.family.changing._is_owned():  # noqa: SLF001
+            self._defer_checkin()
+        elif not wait:
             session.return_later(self.id)
         else:
             run(session.return_flow(self.id), session.transport)

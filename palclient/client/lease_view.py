@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sys
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import date, datetime
+from functools import partial
 from math import inf
 
 from palclient.client.arguments import (
@@ -17,6 +17,7 @@ from palclient.client.arguments import (
     new_id,
 )
 from palclient.client.calls import borrow_flow, return_loan_flow
+from palclient.client.dropped import DroppedLease
 from palclient.client.explaining import describe_redirect
 from palclient.client.moving import Refresh, SourceFinder
 from palclient.client.origin import get_origin
@@ -26,18 +27,23 @@ from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import Phase
-from palclient.core.lease_table import LeaseRecord, explain_end
+from palclient.core.lease_table import STALLED, LeaseRecord, explain_end
 from palclient.core.source_choice import Answer, read_answer
 from palclient.errors import CheckoutDenied, ConfigError, LeaseForked, LeaseLost, TriadUnavailable
 from palclient.models import BorrowedSeat, Endpoint, Grant, LeaseState
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
+STALL_ADVICE = (
+    "The process was suspended, or a native call held the GIL. Run such calls in a child process,"
+    " or use a longer TTL."
+)
+
 
 class BaseLease:
     """Checked-out seats. No public method of this class sends a request or waits for a server."""
 
-    __slots__ = ("__weakref__", "_first_session", "_record")
+    __slots__ = ("__weakref__", "_dropped", "_first_session", "_record")
 
     def __init__(self, session: Session, record: LeaseRecord) -> None:
         self._first_session = session
@@ -180,10 +186,16 @@ class BaseLease:
         reason = self._record.lost_reason or (
             "it was returned" if is_returned else explain_end(self.grant)
         )
-        message = f"{feature}: the seat is not held: {reason} (last confirmed {ago_s:.1f} s ago)."
-        error = LeaseLost(message, reason=reason, last_confirmed_s_ago=ago_s, feature=feature)
-        if not is_returned:
-            error.cause, origin = self._find_cause(), self._record.origin
+        cause = "" if is_returned else self._find_cause()
+        why_lost = STALLED if cause == "not-running" else reason
+        message = f"{feature}: the seat is not held: {why_lost} (last confirmed {ago_s:.1f} s ago)."
+        error = LeaseLost(
+            message, reason=reason, last_confirmed_s_ago=ago_s, feature=feature, cause=cause
+        )
+        if cause == "not-running":
+            error.advice = STALL_ADVICE
+        elif not is_returned:
+            origin = self._record.origin
             if isinstance(origin, SourceFinder) and origin.session.has_servers:
                 route, why = origin.session.route, origin.redirect_error
                 error.advice = describe_redirect(route, origin.settings, why).strip()
@@ -197,6 +209,8 @@ class BaseLease:
             denial = record.origin and get_origin(record).redirect_error
             if isinstance(denial, CheckoutDenied):
                 return denial.reason
+            if self._session.leases.is_stalled(record.id):
+                return "not-running"
             return record.denial or ("loan-ended" if self.is_borrowed else "")
         # A user whose site has the feature, or may have it, is not told to buy it.
         answer = read_answer(record.error)
@@ -223,6 +237,10 @@ class BaseLease:
 
         The start and the end of the block each count as a `touch`. Any thread may use this, and
         blocks may nest.
+
+        Renewals still need the GIL. A native call that holds it for more than about 60% of the TTL
+        can lose the lease, even in this block. Run such calls in a child process, or use a longer
+        TTL.
         """
         record, session = self._record, self._session
         self.touch()
@@ -236,6 +254,17 @@ class BaseLease:
                 record.busy -= 1
             if record.grant.idle_s and not session.is_foreign:
                 self._session.leases.wake()
+
+    def _defer_checkin(self) -> None:
+        """Leave the checkin to the renewal thread; this object shows it as done immediately.
+
+        For finalizers and signal handlers, which must not touch the lease table.
+        """
+        session = self._session
+        session.renewal_thread.call_soon(partial(session.return_later, self.id))
+        self._first_session, self._record = session, self._record.copy_as_returned()
+        if hasattr(self, "_dropped"):
+            self._dropped.is_checked_in = True
 
     def _begin_refresh(
         self, timeout: float | None, wait: float | None, typed: TypedServers | None = None
@@ -314,11 +343,4 @@ class BaseLease:
             self._drop()
 
     def _drop(self) -> None:
-        self._session.leases.drop(self.id)
-
-        warnings.warn(
-            f"{self!r} was dropped without checkin(); it is returned now",
-            ResourceWarning,
-            stacklevel=3,
-            source=self,
-        )
+        self._dropped = DroppedLease(self._session, self._record, repr(self))

@@ -21,7 +21,7 @@ from palclient.client.route import Route, draw_random, isolate
 from palclient.config import Config
 from palclient.core import checkout as flows
 from palclient.core.flow import Flow
-from palclient.core.lease_table import LeaseRecord, LeaseTable, ServerlessUse
+from palclient.core.lease_table import STALLED, LeaseRecord, LeaseTable, ServerlessUse
 from palclient.core.retry import RetryPolicy
 from palclient.core.server_selection import RequestContext
 from palclient.core.signatures import Verifier
@@ -452,6 +452,8 @@ class Session:
             run.forget()
 
     def _report(self, event: Event) -> None:
+        is_stalled = isinstance(event, Lost) and self.leases.is_stalled(event.lease_id)
+        self.family.event_log.write(replace(event, reason=STALLED) if is_stalled else event)
         is_of_lease = hasattr(event, "lease_id")
         self.family.report(event, None if is_of_lease else lambda session: session is self)
         if isinstance(event, Suspect | Lost):

@@ -67,6 +67,7 @@ class LeaseRecord:
         error: Why the servers last gave this lease no seat; None once they have given one.
         is_asked: True if a claim may have left seats, or a place in the queue, at a server under
             ``grant.id``. That id must then be returned when the lease ends.
+        is_stalled: For a lost lease, whether it expired because the process was not running.
         queues: True if the lease's claims wait in the queue when all seats are taken.
         origin: Finds other sources for the lease; None if it can only get seats from its servers.
     """
@@ -85,6 +86,7 @@ class LeaseRecord:
         "holder",
         "id",
         "is_asked",
+        "is_stalled",
         "lost_reason",
         "may_borrow",
         "origin",
@@ -130,6 +132,7 @@ class LeaseRecord:
         self.touched_at, self.tried_at = inf, 0.0
         self.busy = 0
         self.is_asked = self.queues = False
+        self.is_stalled = False
         self.error = error
         self.origin = origin
         self.phase = Phase.HELD

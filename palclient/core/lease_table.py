@@ -46,6 +46,8 @@ COMMON_MEMBERS = (
 )
 
 UNCONFIRMED = "no master confirmed it in time"
+# Replaces UNCONFIRMED in messages. ``reason`` keeps its value, which applications may compare.
+STALLED = "this process was not running when the renewal was due"
 # Only these results of a renewal (error -41) end a lease. After any other, it runs until its ttl
 # ends.
 ENDED = frozenset({"lease-unknown", "id-returned", REMOVED})
@@ -655,6 +657,19 @@ class LeaseTable:
             lease.end()
         self._report(events)
 
+    def is_stalled(self, lease_id: str) -> bool:
+        """Return whether an expired lease was lost because the process was not running.
+
+        When a server does not respond, the lease becomes suspect long before it expires. If it
+        skipped that state, the renewal thread did not run. A failed claim replaces this cause.
+        """
+        record = self._records.get(lease_id)
+        if record is None:
+            return False
+        if record.phase is Phase.HELD:
+            return record.suspect_at + self.round_trip_s < record.valid_until
+        return record.phase is Phase.LOST and record.is_stalled
+
     def move_expired(self, now: float) -> None:
         """Move each lease that has just run out to a local license, loan or trial, if one fits."""
         with self.lock:
@@ -704,6 +719,7 @@ class LeaseTable:
     def _lose(
         self, record: LeaseRecord, event: LeaseEvent, reason: str, *, claim_at: float
     ) -> Lost:
+        record.is_stalled = event is LeaseEvent.EXPIRED and self.is_stalled(record.id)
         record.step(event)
         record.lost_reason, record.claim_at, record.denial = reason, claim_at, ""
         return Lost(lease_id=record.id, reason=reason)

@@ -126,7 +126,8 @@ def call_listener(
         listener(event)
     except caught as error:
         # An error in the code of the application must not affect its leases.
-        if not logs.write("error", "on_event callback raised for %r", event, error=error):
+        name = type(event).__name__
+        if not logs.write("error", "on_event callback raised for %s", name, error=error):
             thread = threading.current_thread()
             threading.excepthook(
                 threading.ExceptHookArgs((type(error), error, error.__traceback__, thread))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import _thread
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 
@@ -59,6 +60,7 @@ class RenewalThread:
         self._lock = new_lock()
         self._loop: Loop | None = None  # None while the thread does not run
         self._tasks: tuple[FlowRun[None], ...] = ()
+        self._calls: deque[Callable[[], None]] = deque()
         # The exit event and the id of the most recent thread.
         self._has_ended: threading.Event | None = None
         self._thread_id = 0
@@ -85,7 +87,7 @@ class RenewalThread:
                 raise
 
     def _start_loop(self) -> None:
-        self._loop = loop = Loop(self._transport, on_late=self._on_resume)
+        self._loop = loop = Loop(self._transport, on_late=self._on_resume, calls=self._calls)
         loop.submit(self._begin(loop), _log_end)
         has_ended = threading.Event()
         start_thread(partial(self._run, loop, has_ended), "palclient-renewal")
@@ -148,6 +150,12 @@ class RenewalThread:
             if self._loop is None:
                 raise ClientClosed("This client is closed.")
             return self._loop.submit(flow, _log_end)
+
+    def call_soon(self, call: Callable[[], None]) -> None:
+        """Run ``call`` on the thread. Safe in finalizers and signal handlers."""
+        self._calls.append(call)
+        if (loop := self._loop) is not None:
+            loop.wake()
 
     def wake(self) -> None:
         """Wake all flows. From any thread; takes no lock."""

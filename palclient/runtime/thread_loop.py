@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -26,6 +27,7 @@ class Loop:
 
     ``submit`` and ``stop`` may be called from any thread. When a wait ends more than 2 s too late,
     ``on_late`` is called on the thread of the loop, before any flow, with the delay in seconds.
+    The loop also runs the functions that are appended to ``calls``, which needs no lock.
     """
 
     def __init__(
@@ -34,7 +36,9 @@ class Loop:
         *,
         on_late: Callable[[float], None] | None = None,
         clock: Callable[[], float] = monotonic,
+        calls: deque[Callable[[], None]] | None = None,
     ) -> None:
+        self._calls = calls
         self._transport = transport
         self._clock = clock
         self._on_late = on_late
@@ -61,6 +65,10 @@ class Loop:
         self._wakeup.nudge()
         return task
 
+    def wake(self) -> None:
+        """Interrupt the loop's wait, so that it runs ``calls``."""
+        self._wakeup.nudge()
+
     def stop(self) -> None:
         """End ``run`` soon."""
         with self._lock:
@@ -78,6 +86,8 @@ class Loop:
         is_urgent.set(True)
         try:
             while self._admit():
+                if self._calls:
+                    _run_calls(self._calls)
                 for task in list(self._tasks):
                     self._turn(task, self._clock())
                 self._wait()
@@ -129,6 +139,14 @@ class Loop:
         late_s = self._clock() - before - timeout_s
         if late_s > LATE_S and self._on_late is not None:
             self._on_late(late_s)
+
+
+def _run_calls(calls: deque[Callable[[], None]]) -> None:
+    while calls:
+        try:
+            calls.popleft()()
+        except Exception as error:  # noqa: BLE001 - it must not stop the renewals
+            logs.write("error", "A deferred call failed.", error=error)
 
 
 def _call_on_done(on_done: OnDone, result: Any, error: BaseException | None) -> None:

@@ -117,6 +117,8 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
         "time": frozenset({"sleep"}),
     },
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
+    # Recognizes the renewal thread, which must not block on standard error.
+    "palclient.logs": {"_thread": frozenset({"get_ident"})},
     # Parses an address without network access.
     "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
     # A condition wakes waiting threads.
@@ -381,7 +383,7 @@ def test_only_the_table_changes_a_lease() -> None:
 
 
 def test_only_the_command_line_prints() -> None:
-    """Only ``cli`` prints."""
+    """Only ``cli`` prints, apart from the visible warnings of ``logs``."""
     offences = []
     for module in sdk():
         for node in module.nodes:
@@ -397,7 +399,7 @@ def test_only_the_command_line_prints() -> None:
                 "sys.__stdout__",
                 "sys.__stderr__",
             }
-            if spoken or stream:
+            if spoken or (stream and module.name != "palclient.logs"):
                 offences.append(
                     module.at(
                         node, f"uses {_dotted(node.func if isinstance(node, ast.Call) else node)}"

@@ -22,12 +22,13 @@ from palclient import (
     Counters,
     Holder,
     Lease,
-    Lost,
+    LeaseLost,
     RetryPolicy,
     Returned,
-    Suspect,
     TriadUnavailable,
+    Waiting,
 )
+from palclient.client.event_log import EventLog
 from palclient.events import Event, Resumed
 from palclient.runtime.event_dispatch import MAX_EVENTS, EventDispatcher
 from tests.support import faulty_servers
@@ -174,7 +175,7 @@ def test_a_callback_that_raises_is_logged_and_gets_the_next_event(
         wait_until(lambda: len(heard) == 2, "both events are delivered")
     errors = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert {str(record.exc_info[1]) for record in errors if record.exc_info} == {"mine"}
-    assert "Acquired(" in caplog.text
+    assert "raised for Acquired" in caplog.text
 
 
 def test_a_callback_that_calls_sys_exit_gets_the_next_event(
@@ -404,7 +405,7 @@ def test_palclient_log_prints_the_log_lines(level: str, seen: bool) -> None:  # 
         Child(SILENT, servername, environment={"PALCLIENT_LOG": level}) as child,
     ):
         assert child.end() == 0
-    assert ("palclient INFO" in child.complained and "Acquired(" in child.complained) is seen
+    assert ("palclient INFO" in child.complained and "X: checked out" in child.complained) is seen
     assert ("PUT /v1/checkouts/" in child.complained) is (level == "debug")
     assert not child.complained if not seen else ": 201" in child.complained or level != "debug"
 
@@ -515,15 +516,59 @@ def test_a_loss_is_logged_as_a_warning(caplog: pytest.LogCaptureFixture) -> None
         lease = client.checkout("X", reacquire="never")
         canned.fault = faulty_servers.Visit.wait_end
         assert lease.wait_lost(LIMIT_S)
-        wait_until(lambda: "Lost(" in caplog.text, "the loss is logged")
+        wait_until(lambda: "was lost" in caplog.text, "the loss is logged")
         canned.fault = None
         lease.checkin()
-    by_type = {
-        record.args[0].__class__: record.levelname
-        for record in caplog.records
-        if record.args and isinstance(record.args, tuple)
-    }
-    assert (by_type[Lost], by_type[Suspect], by_type[Acquired]) == ("WARNING", "INFO", "INFO")
+    levels = [
+        next(record.levelname for record in caplog.records if text in record.message)
+        for text in ("X: the lease was lost", "X: the renewal is overdue", "X: checked out 1 seat")
+    ]
+    assert levels == ["WARNING", "INFO", "INFO"]
+
+
+def test_a_lease_that_expired_while_the_process_was_stalled_says_so(caplog, monkeypatch):
+    with master(b"180") as (_, servername), Client(servername) as client:
+        lease = client.checkout("X", reacquire="never")
+        later = lease._record.valid_until + 1
+        monkeypatch.setattr("palclient.client.lease_view.monotonic", lambda: later)
+        # The application may run before the renewal thread, or after it.
+        for _ in range(2):
+            with pytest.raises(LeaseLost, match="process was not running") as caught:
+                lease.ensure_held()
+            assert "not running" in caught.value.user_message
+            assert caught.value.reason == "no master confirmed it in time"
+            lease._session.leases.update_states(later)
+    assert "X: the lease was lost: this process was not running" in caplog.text
+
+
+@pytest.mark.parametrize("evidence", ["overdue renewal", "failed claim"])
+def test_a_silent_server_is_not_reported_as_a_stall(evidence):
+    with master(b"180") as (_, servername), Client(servername) as client:
+        lease = client.checkout("X", reacquire="never")
+        record, table = lease._record, lease._session.leases
+        if evidence == "overdue renewal":
+            table.update_states(record.valid_until - 1)
+        table.update_states(record.valid_until)
+        if evidence == "failed claim":
+            table.refuse_claim(record, "no master answered", now=record.valid_until, is_final=False)
+        with pytest.raises(LeaseLost) as caught:
+            lease.ensure_held()
+        assert "network" in caught.value.user_message
+
+
+def test_an_unchanged_queue_position_is_logged_once(caplog):
+    log = EventLog()
+    log.add("a", "CAM")
+    with caplog.at_level(logging.INFO, logger="palclient"):
+        for position, length in [(2, 2), (2, 2), (2, 3), (1, 2), (1, 2)]:
+            log.write(Waiting(lease_id="a", position=position, of=length))
+        log.write(Returned(lease_id="a", confirmed=True))
+    assert [text for text in caplog.messages if text.startswith("CAM")] == [
+        "CAM: waiting for a seat, at position 2 of 2 in the queue (lease a).",
+        "CAM: waiting for a seat, at position 1 of 2 in the queue (lease a).",
+        "CAM: checked in (lease a).",
+    ]
+    assert not any(vars(log).values())
 
 
 def test_a_failover_longer_than_a_lease_is_warned_of_once(

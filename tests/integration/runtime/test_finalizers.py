@@ -1,0 +1,223 @@
+"""Leases that are dropped, or checked in from finalizers and signal handlers."""
+
+import asyncio
+import gc
+import signal
+import sys
+import threading
+from itertools import count
+
+import pytest
+
+from fakeserver import FakeTriad
+from palclient import Acquired, AsyncClient, Client, LeaseState, Returned, checkout
+from tests.support.processes import LIMIT_S, Child, wait_until
+
+pytestmark = pytest.mark.long
+
+ADVICE = "Keep the lease"
+
+
+class Solver:
+    """Owns a lease, and is freed only by the cyclic garbage collector."""
+
+    def __init__(self, lease=None):
+        self.lease = lease
+        self.me = self
+
+    def __del__(self):
+        self.lease.checkin()
+        assert self.lease.state is LeaseState.RETURNED
+
+
+@pytest.fixture(scope="module")
+def servers():
+    features = {"X": 5000, "Y": 5}
+    with FakeTriad(features, heartbeat_s=10.0, ttl_s=600.0) as triad:
+        triad.wait_until_serving(LIMIT_S)
+        yield triad.servername
+
+
+@pytest.fixture
+def returns():
+    """Whether each lease's checkin waited for the server, by lease ID."""
+    return {}
+
+
+@pytest.fixture
+def client(servers, returns, monkeypatch):
+    monkeypatch.setattr("palclient.client.returns.CHECKIN_S", LIMIT_S)
+
+    def note(event):
+        if isinstance(event, Returned):
+            returns[event.lease_id] = event.confirmed
+
+    with Client(servers, on_event=note, timeout=LIMIT_S) as client:
+        yield client
+
+
+@pytest.fixture
+def _manual_collection():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def has_waited(returns, lease_id):
+    wait_until(lambda: lease_id in returns, "the checkin is reported")
+    return returns[lease_id]
+
+
+@pytest.mark.usefixtures("_manual_collection")
+@pytest.mark.parametrize("thread", ["caller", "background"])
+def test_a_collection_at_every_line_neither_blocks_nor_leaks(client, returns, thread):
+    leases = [client.checkout("X") for _ in range(900)]
+    ids = {lease.id for lease in leases}
+    seen, turn = set(), threading.Lock()
+
+    def collect(frame, _event, _argument):
+        module = frame.f_globals.get("__name__", "")
+        if not module.startswith(("palclient.", "httpcore.")):
+            return None
+        place = (frame.f_code, frame.f_lineno)
+        is_shared = module.startswith(("palclient.runtime", "palclient.transport")) or (
+            module.endswith(("session", "lease_table", "family", "connection_pool"))
+        )
+        if is_shared and place not in seen and turn.acquire(blocking=False):
+            seen.add(place)
+            if leases and frame.f_code.co_name != "call_listener":
+                Solver(leases.pop())
+                gc.collect(0)
+            turn.release()
+        return collect
+
+    install = sys.settrace if thread == "caller" else threading.settrace
+    previous = sys.gettrace() if thread == "caller" else threading.gettrace()
+    client._shared.open().route.drop_connections()  # only new worker threads are traced
+    install(collect)
+    try:
+        client.checkout("Y").checkin()
+    finally:
+        install(previous)
+        turn.acquire()
+    gc.collect()
+    collected = ids - {lease.id for lease in leases}
+    try:
+        assert len(collected) > 100
+        assert not any(has_waited(returns, each) for each in collected)
+        wait_until(lambda: client.usage()[0].in_use == len(leases), "the seats are free")
+    finally:
+        client.close(timeout=LIMIT_S)
+
+
+@pytest.mark.usefixtures("_manual_collection")
+@pytest.mark.parametrize("is_owner_first", [True, False])
+def test_a_finalizer_in_application_code_waits_and_does_not_warn(
+    client, returns, caplog, is_owner_first
+):
+    if is_owner_first:
+        solver = Solver()
+        solver.lease = client.checkout("Y")
+    else:
+        solver = Solver(client.checkout("Y"))
+    lease_id = solver.lease.id
+    del solver
+    gc.collect()
+    assert has_waited(returns, lease_id)
+    assert ADVICE not in caplog.text
+
+
+def test_a_checkin_on_our_thread_is_deferred_before_our_code_runs_there(client, returns):
+    lease = client.checkout("Y")
+    thread = threading.Thread(target=lease.checkin, name="palclient-call")
+    thread.start()
+    thread.join(LIMIT_S)
+    assert not has_waited(returns, lease.id)
+
+
+def test_a_checkin_from_a_listener_still_waits(client, returns):
+    def check_in(event):
+        if isinstance(event, Acquired):
+            event.lease.checkin()
+
+    lease = client.checkout("Y", on_event=check_in)
+    assert has_waited(returns, lease.id)
+
+
+def interrupt(function, handler, call):
+    """Run ``call``, with a signal when it first enters the function of this qualified name."""
+    calls = count()
+
+    def watch(frame, _event, _argument):
+        if frame.f_code.co_qualname == function and next(calls) == 0:
+            signal.raise_signal(signal.SIGTERM)
+
+    previous = signal.signal(signal.SIGTERM, lambda *_: handler())
+    sys.setprofile(watch)
+    try:
+        return call()
+    finally:
+        sys.setprofile(None)
+        signal.signal(signal.SIGTERM, previous)
+
+
+def test_a_signal_handler_that_interrupts_a_request_does_not_wait(client, returns):
+    lease = client.checkout("Y")
+    interrupt("Lane.submit", lease.checkin, client.usage)
+    assert not lease.valid
+    assert not has_waited(returns, lease.id)
+
+
+@pytest.mark.parametrize("function, waits", [("Lease.wait_lost", True), ("Condition.wait", False)])
+def test_a_signal_handler_in_wait_lost_waits_unless_a_lock_is_held(
+    client, returns, function, waits
+):
+    lease = client.checkout("Y")
+    assert interrupt(function, lease.checkin, lambda: lease.wait_lost(LIMIT_S))
+    assert has_waited(returns, lease.id) is waits
+
+
+def test_a_reentrant_checkin_of_a_local_license_is_reported(client, local_license):
+    local_license.write("CAM")
+    heard = []
+    lease = checkout("CAM", on_event=heard.append, **local_license.arguments)
+    interrupt("Lane.submit", lease.checkin, client.usage)
+    wait_until(lambda: Returned(lease_id=lease.id, confirmed=True) in heard, "it is reported")
+
+
+def test_a_dropped_async_lease_on_a_local_license_is_logged(local_license, caplog):
+    local_license.write("CAM")
+
+    async def drop():
+        async with AsyncClient(**local_license.arguments) as client:
+            await client.checkout("CAM")
+
+    with pytest.warns(ResourceWarning, match="dropped"):
+        asyncio.run(drop())
+    assert [text[:4] for text in caplog.messages if ADVICE in text] == ["CAM:"]
+
+
+PROGRAM = """
+import sys, palclient
+def take(feature="Y"): return palclient.checkout(feature, servers=sys.argv[1], timeout=45)
+"""
+
+
+@pytest.mark.parametrize(
+    "code, lines",
+    [
+        ("take(); take(); take('X')", 2),
+        ("import logging; take()", 1),
+        ("import logging; logging.basicConfig(); take()", 1),
+        ("import logging; logging.basicConfig(stream=sys.stdout); take()", 0),
+        ("import logging; logging.getLogger('palclient').setLevel('ERROR'); take()", 0),
+        ("sys.stderr = None; take()", 0),
+        ("lease = take()", 0),
+        ("def main(): lease = take(); sys.exit()\nmain()", 0),
+        ("class A:\n def __del__(self): self.lease.checkin()\na = A(); a.lease = take()", 0),
+    ],
+)
+def test_standard_error_shows_a_dropped_lease_once_per_feature(servers, code, lines):
+    with Child(PROGRAM + code, servers, environment={"PYTHONWARNINGS": ""}) as child:
+        assert child.end() == 0
+    assert [ADVICE in line for line in child.complained.splitlines()] == [True] * lines
