@@ -42,6 +42,7 @@ class PalError(Exception):
     code: int | None = None
     local_license: "LocalLicenseRefused | None" = None
     retryable: bool = False
+    _renewal_failure = ""  # for the user: why the license that was tried first was not renewed
     _for_user = mark("There is a problem with the license. Ask your administrator.")
 
     def __init__(self, message: str, *, advice: str = "", code: int | None = None) -> None:
@@ -71,6 +72,9 @@ class PalError(Exception):
     @property
     def user_message(self) -> str:
         """One or two sentences for an end user, in the language of the installed translation."""
+        return " ".join(filter(None, (self._renewal_failure, self._describe_for_user())))
+
+    def _describe_for_user(self) -> str:
         return translate(self._for_user)
 
     def __str__(self) -> str:
@@ -122,9 +126,7 @@ class ConfigError(PalError, ValueError):
         if reason:
             self.reason = reason
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         if self.reason == "no-server" and self.local_license is not None:
             # This user has never had a server.
             return self.local_license.user_message
@@ -189,9 +191,7 @@ class CheckoutDenied(PalError):
         self.feature = feature
         self.reason = reason
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         texts = LOAN_DENIALS if self._is_for_loan else DENIALS
         return translate(texts.get(self.reason, DENIED), feature=self.feature)
 
@@ -236,9 +236,7 @@ class LocalLicenseRefused(CheckoutDenied):
         """Why, such as ``other-machine``, ``ended`` or ``trial-ended``; the same as ``reason``."""
         return self.reason
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         if self._told:
             return self._told
         if self._hint:
@@ -272,12 +270,10 @@ class TriadUnavailable(PalError):
         super().__init__(message, advice=advice, code=code)
         self.probes = probes
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         if self._site_servername:
             return translate(SITE_HAS_OTHER, servers=hide_secrets(self._site_servername))
-        return super().user_message
+        return super()._describe_for_user()
 
 
 class NoServerReachable(TriadUnavailable):
@@ -286,11 +282,9 @@ class NoServerReachable(TriadUnavailable):
     code = -15
     probes: tuple[Probe, ...] = ()
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         if self._site_servername:
-            return super().user_message
+            return super()._describe_for_user()
         causes = (
             UNKNOWN_ISSUER if UNKNOWN_ISSUER_DETAIL in each.detail else UNUSABLE[each.outcome]
             for each in self.probes
@@ -367,9 +361,7 @@ class LeaseLost(PalError):
         self.reason, self.feature, self.cause = reason, feature, cause
         self.last_confirmed_s_ago = last_confirmed_s_ago
 
-    @property
-    def user_message(self) -> str:
-        """See `PalError`."""
+    def _describe_for_user(self) -> str:
         if self.reason.startswith(IDLE_REASON):
             return translate(WAS_IDLE)
         return translate(LOSSES.get(self.cause, self._for_user), feature=self.feature)

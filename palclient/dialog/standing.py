@@ -182,6 +182,7 @@ def wants_access_key(error: PalError) -> bool:
 
 def _rename(error: PalError, name: str) -> PalError:
     renamed = copy(error)
+    renamed._renewal_failure = ""  # noqa: SLF001 - the pages show it in a separate note
     if isinstance(renamed, CheckoutDenied | LeaseLost):
         renamed.feature = name
     if error.local_license is not None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from palclient.client.local.kept_keys import add_unstored, read_keys
 from palclient.client.local.key_model import KeptKey, Outcome, hide_key
-from palclient.errors import ConfigError, LocalLicenseRefused
+from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.text.excerpt import printable
 from palclient.translation import mark, translate
 
@@ -16,7 +16,21 @@ SHOP_UNREACHABLE = mark("Your supplier could not be reached to renew the license
 _FIXED_BY_RENEWAL = ("ended", "no-line", "missing", "trial-ended")
 
 
-def add_renewal_failure(refusal: LocalLicenseRefused, license_file: str) -> bool:
+def add_refusal(error: PalError, refusal: LocalLicenseRefused, license_file: str | None) -> None:
+    """Add to the servers' ``error`` why the local license was refused, and why it did not renew."""
+    is_unrenewed = license_file is not None and _add_renewal_failure(refusal, license_file)
+    error.local_license = refusal
+    if is_unrenewed and isinstance(error, ConfigError) and error.reason == "no-server":
+        # Advice about INI files would mislead a subscriber who has never had a server.
+        error.args = (refusal.message,)
+        error.advice = ""
+        return
+    error.args = (f"{refusal.message}\n{error.message}",)
+    if is_unrenewed:
+        error._renewal_failure = refusal.user_message  # noqa: SLF001 - not for applications
+
+
+def _add_renewal_failure(refusal: LocalLicenseRefused, license_file: str) -> bool:
     """Extend both messages of ``refusal`` if a failed renewal caused it; return whether it did."""
     if refusal.cause not in _FIXED_BY_RENEWAL:
         return False
