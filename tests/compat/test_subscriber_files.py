@@ -128,6 +128,9 @@ since_0_6_0 = pytest.mark.parametrize("user", KEY_RELEASES[1:], indirect=True)
 def test_the_key_notes_decide_when_the_shop_is_called(user, has_notes):
     """Unreadable notes count as missing, so each result must differ from that without notes."""
     Path("noted.lic").replace("license.lic")
+    # Without the add-on's expired line, only the notes remember it.
+    lines = Path("license.lic").read_text().replace("\\\n", "").splitlines(keepends=True)
+    Path("license.lic").write_text("".join(line for line in lines if " ADDON " not in line))
     notes = user.place_keys("noted").with_suffix(".notes")
     if not has_notes:
         notes.unlink()

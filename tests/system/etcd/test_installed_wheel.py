@@ -22,6 +22,7 @@ def test_the_seat_is_kept_through_a_failover(wheel, tmp_path):
     with OwnTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:
             node.command[0] = installed.programs / "python"
+            node.command += ["--ttl", 40]
         triad.start()
         wait_until_whole(triad)
         servers = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
