@@ -38,7 +38,7 @@ HAS_FAILED = pytest.StashKey[bool]()
 HOME = pytest.StashKey[Path]()
 
 
-@pytest.hookimpl(optionalhook=True)  # `make test-engines` has no xdist
+@pytest.hookimpl(optionalhook=True)  # `make test-clusters` has no xdist
 def pytest_xdist_auto_num_workers() -> int:
     """Return the number of workers for ``-n auto``."""
     return count_workers(WAITING)
@@ -92,7 +92,7 @@ def _leave_home(config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Make the results independent of the developer's files and of the machine's load."""
     _leave_home(config)
-    # `make test-engines` has no hypothesis.
+    # `make test-clusters` has no hypothesis.
     if config.pluginmanager.hasplugin("hypothesispytest"):
         from hypothesis import HealthCheck, settings
 

@@ -1,4 +1,4 @@
-"""``make test-page`` installs Playwright and Chromium. Elsewhere these tests skip without them."""
+"""``make test-browser`` installs Playwright and Chromium. Elsewhere these tests skip without them."""
 
 import shutil
 
@@ -10,10 +10,10 @@ OPTIONS = ["--disable-background-networking", "--disable-component-update", "--d
 @pytest.fixture(scope="module")
 def browser():
     """Start Chromium once."""
-    playwright = pytest.importorskip("playwright.sync_api", reason="needs `make test-page`")
+    playwright = pytest.importorskip("playwright.sync_api", reason="needs `make test-browser`")
     found = shutil.which("chromium") or shutil.which("google-chrome") or shutil.which("chrome")
     if found is None:
-        pytest.skip("needs Chromium: make test-page")
+        pytest.skip("needs Chromium: make test-browser")
     with playwright.sync_playwright() as starter:
         browser = starter.chromium.launch(executable_path=found, args=OPTIONS)
         yield browser

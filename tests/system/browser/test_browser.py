@@ -1,6 +1,6 @@
 """Use the page of a fake triad in Chromium, as a person would.
 
-``PALCLIENT_REWRITE=1 make test-page`` updates the images of docs/howto/fake-triad-dashboard.md.
+``PALCLIENT_REWRITE=1 make test-browser`` updates the images of docs/howto/fake-triad-dashboard.md.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from palclient.events import Lost, Reacquired
 from palclient.models import Holder
 from tests.support.processes import LIMIT_S, ROOT, wait_until
 
-playwright = pytest.importorskip("playwright.sync_api", reason="needs Playwright: make test-page")
+playwright = pytest.importorskip(
+    "playwright.sync_api", reason="needs Playwright: make test-browser"
+)
 
 PICTURES = ROOT / "docs" / "howto"
 FEATURES = {"RISK_IND80": 5, "FLOW_3D": 120}

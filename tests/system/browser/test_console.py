@@ -1,6 +1,6 @@
 """Use the console of real servers in Chromium, as an administrator would.
 
-``PALCLIENT_REWRITE=1 make test-page`` also takes docs/howto/console.png again, and leaves each
+``PALCLIENT_REWRITE=1 make test-browser`` also takes docs/howto/console.png again, and leaves each
 page in build/pictures: light, dark and narrow.
 """
 
@@ -52,7 +52,7 @@ def server(tmp_path):
 def triad(tmp_path):
     """Not started yet."""
     if not ETCD:
-        pytest.skip("needs etcd: make test-page")
+        pytest.skip("needs etcd: make test-browser")
     with Cluster(tmp_path, 1) as etcd, Triad(tmp_path, etcd, "--ttl=86400") as triad:
         yield triad
 

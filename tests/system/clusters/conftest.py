@@ -1,4 +1,4 @@
-"""Leave out the tests of engines that are not installed; ``make test-engines`` installs them."""
+"""Leave out the tests of engines that are not installed; ``make test-clusters`` installs them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ ENGINES = {
     "test_pools.py": "joblib",
     "test_ray.py": "ray",
     "test_services.py": "celery",
-    # Slurm is no package of Python. It takes a while, so that only `make test-engines` runs it.
+    # Slurm is no package of Python. It takes a while, so that only `make test-clusters` runs it.
     "test_slurm.py": "distributed",
 }
 collect_ignore = [name for name, package in ENGINES.items() if find_spec(package) is None]

@@ -1,4 +1,4 @@
-"""A virtual screen and a real server for the tests of the dialogs: ``make test-dialogs``."""
+"""A virtual screen and a real server for the tests of the dialogs: ``make test-gui``."""
 
 import json
 from contextlib import ExitStack
