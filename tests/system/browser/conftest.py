@@ -1,4 +1,4 @@
-"""``make test-browser`` installs Playwright and Chromium. Elsewhere these tests skip without them."""
+"""Chromium for these tests; ``make test-browser`` installs it."""
 
 import shutil
 
