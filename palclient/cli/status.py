@@ -289,7 +289,7 @@ def _make_row(seat: SeatHolder, state: str) -> tuple[object, ...]:
     application = (
         who.app,
         f"pid {who.pid}" if who.pid else "",
-        seat.version and f"version {seat.version}",
+        f"version {seat.version}" if seat.version not in {"", "0"} else "",
         who.display and f"display {who.display}",
     )
     return f"{who.user}@{who.host}", seat.count, state, ", ".join(filter(None, application))

@@ -33,6 +33,7 @@ forgets or checks again each thing that it remembers:
 - Which node is master, and its port, are kept until that node fails or an answer has a later term.
 - The cluster id and its term are replaced when two nodes report another cluster id, or when the
   only node that answers does (`Knowledge.is_superseded`).
+  The term falls after a confirmed rollback.
 - The measured round trip time and the size of a batch follow the latest answers (`Topology`).
 - Licenses that servers have sent cannot become stale, since each answer names its license's digest.
 - The features that servers have proved are kept. They only decide who may confirm a return.

@@ -33,6 +33,15 @@ def node(state, *, term=3, follows="primary", size=3, denies=False, delay_s=0.0,
     return master(term, serve)
 
 
+def electing(term):
+    """Return a node that responds only to status requests."""
+
+    def serve(_part, call, _now):
+        return Reply(body={"state": "electing"}, after_s=0 if call.request.method == "GET" else 99)
+
+    return master(term, serve)
+
+
 MASTER = node("master")
 STANDBY = node("standby")
 
@@ -81,6 +90,7 @@ UNCONFIRMED = {
     "another cluster": [MASTER, node("standby", cluster="other"), down()],
     "the known term": [MASTER, STANDBY, node("standby", term=7, follows="secondary")],
     "a term in between": [MASTER, STANDBY, node("standby", term=5)],
+    "a higher term at a node that parks requests": [MASTER, STANDBY, electing(7)],
     "a rival": [MASTER, node("master", follows="secondary"), STANDBY],
 }
 
@@ -125,7 +135,7 @@ def test_a_higher_term_during_the_second_poll_discards_it():
 def test_a_delayed_response_does_not_count_as_a_later_observation():
     triad = reverted(MASTER, STANDBY, down())
     triad.at(6, "secondary", node("standby", delay_s=4.5))
-    triad.at(9, "secondary", down())
+    triad.at(9, "primary", down())
     fail(triad, 30)
 
 
