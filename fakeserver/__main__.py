@@ -175,42 +175,44 @@ def _parser() -> argparse.ArgumentParser:
         description="A fake triad of license servers on the loopback interface, for tests.",
     )
     add_triad_arguments(parser)
-    node = parser.add_argument_group("one node instead of three")
+    node = parser.add_argument_group("running a single node")
     node.add_argument("--node", choices=ROLES)
     node.add_argument(
         "--listen",
         action="store_true",
-        help="serve on the network, at the address that the license file has for this machine;"
-        " every client is trusted",
+        help="listen on this machine's network address from the license file; all clients are "
+        "trusted",
     )
-    node.add_argument("--triad", metavar="SERVERNAME", help="the three nodes, each port@host")
+    node.add_argument(
+        "--triad", metavar="SERVERNAME", help="addresses of the three nodes, each as port@host"
+    )
     node.add_argument(
         "--hostid",
         action="append",
         metavar="ID",
-        help="a host ID of its machine; by default what its SERVER line names, with --listen the"
-        " real ones",
+        help="host ID of the node's machine (default: from its SERVER line, or the real host IDs "
+        "with --listen)",
     )
     node.add_argument(
         "--cluster",
         metavar="ID",
-        help="the cluster's id; by default the stored one, or that of the others",
+        help="cluster ID (default: the stored ID, or the other nodes')",
     )
     node.add_argument(
         "--server-key",
         metavar="FILE",
-        help="sign the answers with this key, from palclient license keygen",
+        help="key for signing responses, from `palclient license keygen`",
     )
     tls = parser.add_argument_group(
-        "TLS for one node",
-        "The servers then authenticate each other by certificate, and need no FAKESERVER_SECRET.",
+        "TLS for a single node",
+        "With TLS, nodes authenticate each other by certificate and do not need FAKESERVER_SECRET.",
     )
-    tls.add_argument("--tls-cert", default="", metavar="FILE", help="certificate of its host, PEM")
+    tls.add_argument("--tls-cert", default="", metavar="FILE", help="the node's certificate (PEM)")
     tls.add_argument(
-        "--tls-key", default="", metavar="FILE", help="private key, if it is in another file"
+        "--tls-key", default="", metavar="FILE", help="private key, if stored separately"
     )
     tls.add_argument(
-        "--tls-ca", default="", metavar="FILE", help="CA certificate of all three servers"
+        "--tls-ca", default="", metavar="FILE", help="CA certificate for all three nodes"
     )
     return parser
 

@@ -22,7 +22,7 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         type=_feature,
         metavar="NAME=SEATS",
-        help="a feature and its seats; may be repeated",
+        help="feature name and seat count; may be repeated",
     )
     seats.add_argument(
         "--license", metavar="FILE", help="read servers and features from this license file"
@@ -33,33 +33,34 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         type=float,
         default=DEFAULT_HEARTBEAT_S,
         metavar="S",
-        help=f"seconds between heartbeats; a failover takes four (default {DEFAULT_HEARTBEAT_S})",
+        help="heartbeat interval in seconds; a failover takes four intervals (default "
+        f"{DEFAULT_HEARTBEAT_S})",
     )
     parser.add_argument(
         "--ttl",
         type=float,
         metavar="S",
-        help="seconds that a lease lasts (default: the least that outlasts a failover)",
+        help="lease TTL in seconds (default: the minimum that survives a failover)",
     )
     parser.add_argument(
         "--no-primary-is-master",
         dest="primary_is_master",
         action="store_false",
-        help="do not make a returning primary master again",
+        help="do not make the primary the master again when it recovers",
     )
     parser.add_argument(
         "--grants",
         choices=GRANTS,
         default=GRANTS[0],
-        help="whether a new master knows all grants, or starts empty like FLEXnet's",
+        help="whether a new master inherits all grants or starts empty, as in FLEXnet",
     )
     parser.add_argument(
         "--state-dir", metavar="DIR", help="keep state and logs here (default: delete them)"
     )
     parser.add_argument(
-        "--access-key", type=_key, metavar="KEY", help="serve only clients that send this key"
+        "--access-key", type=_key, metavar="KEY", help="require clients to send this access key"
     )
-    parser.add_argument("--fsync", action="store_true", help="flush each record to the disk")
+    parser.add_argument("--fsync", action="store_true", help="flush each record to disk")
 
 
 def triad_options(options: argparse.Namespace) -> dict[str, Any]:

@@ -18,13 +18,13 @@ from palclient.cli import new_parser  # noqa: E402
 from palclient.cli.parsers import Command, describe  # noqa: E402
 
 ENVIRONMENT = {
-    "PALCLIENT_SERVERNAME": "the license servers, before any INI file",
+    "PALCLIENT_SERVERNAME": "the license servers; overrides all INI files",
     "PALCLIENT_INI": "the INI file that sets SERVERNAME",
     "PALCLIENT_TLS, PALCLIENT_CAFILE": "whether to use TLS, and which certificates to trust",
-    "PALCLIENT_PROXY": "the URL of a proxy, system or none",
-    "PALCLIENT_ACCESS_KEY": "the key for servers that demand one",
+    "PALCLIENT_PROXY": "a proxy URL, system or none",
+    "PALCLIENT_ACCESS_KEY": "the access key, for servers that require one",
     "PALCLIENT_LOG": "debug, info, warning or error: log to standard error",
-    "NO_COLOR": "turns colors off",
+    "NO_COLOR": "disables colored output",
 }
 
 

@@ -80,7 +80,7 @@ def new_parser(names: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     parser.add_argument(
         "--print-completion",
         choices=("bash", "zsh", "fish", "powershell"),
-        help="print the completions for this shell",
+        help="print the completion script for this shell",
     )
     subparsers = parser.add_subparsers(metavar="COMMAND")
     for command in import_commands(names):

@@ -22,7 +22,9 @@ def add_server_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--ini", metavar="FILE", type=file_name, help="read SERVERNAME from this INI file"
     )
-    parser.add_argument("--app", metavar="NAME", help="search the directories of this application")
+    parser.add_argument(
+        "--app", metavar="NAME", help="search this application's configuration directories"
+    )
     parser.add_argument(
         "--ini-name",
         metavar="NAME",

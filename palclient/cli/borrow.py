@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        "borrow", help="borrow a seat, to use it where no license server can be reached"
+        "borrow", help="borrow a seat for offline use"
     )
     parser.add_argument("feature", metavar="FEATURE", nargs="?", help="the feature to borrow")
     parser.add_argument(
@@ -29,29 +29,31 @@ def add_to(commands: Any) -> None:
         dest="for_s",
         metavar="TIME",
         type=duration,
-        help="how long, such as 12h or 3d; the servers may allow less",
+        help="how long to borrow, such as 12h or 3d; the servers may allow less",
     )
     parser.add_argument(
         "--version",
         metavar="V",
-        help="the version that the application asks for (default: the highest with a seat)",
+        help="the version that the application requests (default: the highest available)",
     )
-    parser.add_argument("--count", metavar="N", type=int, default=1, help="seats (default 1)")
-    parser.add_argument("--list", action="store_true", help="show the borrowed seats")
+    parser.add_argument(
+        "--count", metavar="N", type=int, default=1, help="number of seats (default 1)"
+    )
+    parser.add_argument("--list", action="store_true", help="list borrowed seats")
     parser.add_argument(
         "--return",
         dest="returned",
         metavar="FEATURE",
         nargs="?",
         const="",
-        help="return the seats of a feature before they end",
+        help="return a feature's borrowed seats early",
     )
     parser.add_argument(
         "--timeout",
         metavar="S",
         type=seconds,
         default=10.0,
-        help="seconds to look for a serving master (default 10)",
+        help="timeout for finding the master, in seconds (default 10)",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     add_server_arguments(parser)

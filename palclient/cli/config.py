@@ -20,14 +20,15 @@ from palclient.values import replace
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        "config", help="show which SERVERNAME is in force, and why"
+        "config", help="show the effective SERVERNAME and where it comes from"
     )
     add_server_arguments(parser)
     parser.add_argument(
         "--program-dir",
         metavar="DIR",
         type=_parse_directory,
-        help="show what an application in this directory finds (also: the path of its program)",
+        help="show the settings seen by the application in this directory; also accepts the path "
+        "of its executable",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

@@ -32,14 +32,25 @@ WAIT_S = 10.0  # for a step of the triad; it takes a tenth of that
 BROWSER_LIMIT_S = 5.0  # a browser starts in one or two seconds
 PROMISES = 5 * 3 + 2 + 1  # three in each state of the triad, one after each loss, one at the end
 
+# Scripts identify steps and checks by their text in --json, so only the console rewords them.
+_CONSOLE_WORDING = {
+    "a whole lease time": "one full TTL",
+    "lease time": "TTL",
+    "the secondary serves": "the secondary takes over",
+    "primary thawed": "primary resumed",
+    "it is master again": "master again",
+    "the seat is held, and was never lost": "seat kept without interruption",
+    "it is counted once": "seat counted exactly once",
+}
+
 
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        "demo", help="see a checkout survive the loss of its primary server"
+        "demo", help="watch a checkout survive a failure of the primary server"
     )
     parser.add_argument("--json", action="store_true", help="print the timeline as JSON")
-    parser.add_argument("--page", action="store_true", help="show the servers in a browser, too")
+    parser.add_argument("--page", action="store_true", help="also open the dashboard in a browser")
     parser.set_defaults(run=run, parser=parser)
 
 
@@ -76,6 +87,13 @@ def _show(control: Control) -> None:
         control.wait_for_page(BROWSER_LIMIT_S)
 
 
+def _display_text(text: str) -> str:
+    """Return the console wording of a step or check."""
+    for stable, shown in _CONSOLE_WORDING.items():
+        text = text.replace(stable, shown)
+    return text
+
+
 class Timeline:
     """Steps and checked promises with their times, printed as they are added."""
 
@@ -89,13 +107,13 @@ class Timeline:
         took_ms = None if took_s is None else round(took_s * 1000, 1)
         at_s = self._add(step=text, took_ms=took_ms)
         took = "" if took_ms is None else styled(f"{took_ms:8.1f} ms", "cyan", sys.stdout)
-        self._print(f"{at_s:7.3f} s  {text:<62} {took}".rstrip())
+        self._print(f"{at_s:7.3f} s  {_display_text(text):<62} {took}".rstrip())
 
     def add_promise(self, text: str, *, kept: bool, found: object = "") -> None:
         """Add a promise, whether it held, and what was found."""
         self._add(promise=text, kept=kept, found=str(found))
-        verdict, style = ("held", "green") if kept else (f"BROKEN: {found}", "red")
-        self._print(f"{'':11}- {text}: {styled(verdict, style, sys.stdout)}")
+        verdict, style = ("ok", "green") if kept else (f"FAILED: {found}", "red")
+        self._print(f"{'':11}- {_display_text(text)}: {styled(verdict, style, sys.stdout)}")
 
     @property
     def all_kept(self) -> bool:
@@ -105,7 +123,7 @@ class Timeline:
     def print_total(self) -> None:
         """Print how many promises held."""
         style = "green" if self.all_kept else "red"
-        self._print(styled(f"{self._count_kept()} of {PROMISES} promises held.", style, sys.stdout))
+        self._print(styled(f"{self._count_kept()} of {PROMISES} checks passed.", style, sys.stdout))
 
     def _count_kept(self) -> int:
         return sum(entry.get("kept") is True for entry in self.entries)

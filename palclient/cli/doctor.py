@@ -15,36 +15,36 @@ _STYLES = {"ok": "green", "warning": "yellow", "failure": "bold red", "skipped":
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        "doctor", help="check everything that a checkout needs, and say what to repair first"
+        "doctor", help="diagnose checkout problems and suggest what to fix first"
     )
     add_server_arguments(parser)
     parser.add_argument(
-        "--feature", metavar="NAME", help="take a seat of this feature (default: any free one)"
+        "--feature",
+        metavar="NAME",
+        help="feature for the test checkout (default: any with a free seat)",
     )
     parser.add_argument(
         "--license",
         metavar="FILE",
         type=file_name,
-        help="compare the license file of the servers with SERVERNAME",
+        help="compare the servers' license file with SERVERNAME",
     )
     parser.add_argument(
         "--lmstat",
         metavar="FILE",
         type=file_name,
-        help="for FLEXnet servers: what `lmutil lmstat -a` printed (default: run it)",
+        help="saved output of `lmutil lmstat -a`, for FLEXnet servers (default: run it)",
     )
     parser.add_argument(
         "--timeout",
         metavar="S",
         type=seconds,
         default=5.0,
-        help="seconds for everything (default 5)",
+        help="total timeout in seconds (default 5)",
     )
+    parser.add_argument("--bundle", metavar="ZIP", type=file_name, help="write a support bundle")
     parser.add_argument(
-        "--bundle", metavar="ZIP", type=file_name, help="write a file for a support request"
-    )
-    parser.add_argument(
-        "--redact", action="store_true", help="replace all names of people and computers in it"
+        "--redact", action="store_true", help="anonymize user and host names in the bundle"
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

@@ -37,64 +37,66 @@ def add_to(commands: Any) -> None:
     )
     parser.add_argument("feature", metavar="FEATURE", help="the feature to check out")
     parser.add_argument(
-        "command", metavar="COMMAND", nargs="+", help="after --: the program and its arguments"
+        "command", metavar="COMMAND", nargs="+", help="the program and its arguments, after --"
     )
-    parser.add_argument("--count", metavar="N", type=int, default=1, help="seats (default 1)")
+    parser.add_argument(
+        "--count", metavar="N", type=int, default=1, help="number of seats (default 1)"
+    )
     parser.add_argument(
         "--wait",
         metavar="S",
         type=number_of_seconds,
         default=0.0,
-        help="seconds to queue while all seats are taken; inf: no limit (default 0)",
+        help="seconds to queue if all seats are in use, or inf for no limit (default 0)",
     )
     parser.add_argument(
         "--timeout",
         metavar="S",
         type=number_of_seconds,
         default=10.0,
-        help="seconds to look for a serving master (default 10)",
+        help="timeout for finding the master, in seconds (default 10)",
     )
     parser.add_argument(
         "--on-loss",
         choices=("warn", "stop"),
         default="warn",
-        help="if the seat is lost: print a warning, or end the command, too (default warn)",
+        help="whether losing the seat only prints a warning or also terminates the command "
+        "(default warn)",
     )
     parser.add_argument(
         "--ttl",
         metavar="S",
         type=number_of_seconds,
-        help="seconds that the seat may stay taken if this process is killed (default: as the"
-        " servers are set)",
+        help="lease TTL in seconds: how long the seat can stay checked out if this process is "
+        "killed (default: set by the servers)",
     )
     parser.add_argument(
-        "--version", metavar="V", default="0", help="the lowest acceptable version of the feature"
+        "--version", metavar="V", default="0", help="minimum version of the feature"
     )
     parser.add_argument(
         "--publisher-key",
         metavar="KEY",
         action="append",
         default=[],
-        help="accept only servers that the publisher with this public key has licensed; may be"
-        " repeated",
+        help="accept only servers licensed by the publisher with this public key; may be repeated",
     )
     parser.add_argument(
         "--license-file",
         metavar="FILE",
-        help="a signed local license, which is tried before the servers; needs --publisher-key",
+        help="signed node-locked license to try before the servers; requires --publisher-key",
     )
     parser.add_argument(
         "--trial-file",
         metavar="FILE",
-        help="a signed trial, which is used if no server licenses the feature; needs"
-        " --publisher-key",
+        help="signed trial license to use if no server licenses the feature; requires "
+        "--publisher-key",
     )
     parser.add_argument(
         "--offline",
         choices=("auto", "prefer", "never"),
         default="auto",
-        help="use a borrowed seat if the servers give none, before they are asked, or never"
-        " (default auto)",
+        help="when to use a borrowed seat: if the servers grant none, before contacting them, or "
+        "never (default auto)",
     )
     # This abbreviation was unique in 0.2.0.
     parser.add_argument(

@@ -31,9 +31,9 @@ kill NODE, stop NODE, restart NODE, pause NODE, resume NODE
 FAULT NODE [SETTING=VALUE ...]
                               such as: latency primary latency_s=0.2 clients_only=true
 {faults}
-fill FEATURE, expire FEATURE  at all three nodes
+fill FEATURE, expire FEATURE  on all three nodes
 isolate NODE, partition NODE NODE [one_way=true], mend NODE NODE
-reread                        read the options file again, at all three nodes
+reread                        reload the options file on all three nodes
 heal [NODE [FAULT]], reset, status, journal, report, help, quit"""
 
 COMMANDS = {
@@ -64,7 +64,7 @@ def add_to(commands: Any) -> None:
     from fakeserver.arguments import add_triad_arguments
 
     parser: argparse.ArgumentParser = commands.add_parser(
-        "triad", help="run a fake triad and inject faults by typed commands"
+        "triad", help="run a fake triad and inject faults interactively"
     )
     add_triad_arguments(parser)
     parser.add_argument(
@@ -72,11 +72,11 @@ def add_to(commands: Any) -> None:
         type=integer(0, 65535),
         default=0,
         metavar="PORT",
-        help="port of the control API (default: any free port)",
+        help="control API port (default: any free port)",
     )
     parser.add_argument("--json", action="store_true", help="print the addresses as JSON")
     parser.add_argument(
-        "--page", action="store_true", help="show the triad in a browser, with buttons for faults"
+        "--page", action="store_true", help="open a browser dashboard with buttons to inject faults"
     )
     parser.set_defaults(run=run, parser=parser)
 

@@ -60,7 +60,7 @@ _ACCESS_KEY = (
 CONFIGURATION = CheckKind(
     code="PAL-D01",
     name="configuration",
-    subject="SERVERNAME is set, and valid",
+    subject="SERVERNAME is set and valid",
     reasons={
         "invalid": _failure("Correct the configuration as the message says."),
         "ini-warning": _warning("Correct the INI file: other programs may read it differently."),
@@ -70,7 +70,7 @@ CONFIGURATION = CheckKind(
 OUTRANKING = CheckKind(
     code="PAL-D02",
     name="other settings",
-    subject="no other setting of this computer names other servers",
+    subject="no other setting on this computer lists different servers",
     reasons={
         "overridden": _warning(
             "A variable or the user's own file counts, not this INI file. If this file has the"
@@ -101,7 +101,7 @@ NAMES = CheckKind(
 PORTS = CheckKind(
     code="PAL-D04",
     name="ports",
-    subject="each server accepts connections at its port",
+    subject="each server accepts connections on its port",
     reasons={
         "refused": _failure(
             "The computer is up, but no program listens at this port. Start the license server"
@@ -138,7 +138,7 @@ TLS = CheckKind(
 ANSWERS = CheckKind(
     code="PAL-D06",
     name="answers",
-    subject="each server answers in the protocol of palclient, within half a second",
+    subject="each server responds within half a second, using the palclient protocol",
     reasons={
         "silent": _failure(
             "The program accepts connections and does not answer: it is frozen or overloaded, or a"
@@ -166,7 +166,7 @@ ANSWERS = CheckKind(
 SIGNATURES = CheckKind(
     code="PAL-D07",
     name="signatures",
-    subject="each server proves that the publisher of the application has licensed it",
+    subject="each server can prove that it is licensed by the application's publisher",
     reasons={
         "not-signed": _failure(
             "Check that SERVERNAME names your company's servers, and that they have the newest"
@@ -200,7 +200,7 @@ ORDER = CheckKind(
 LICENSE_FILE = CheckKind(
     code="PAL-D09",
     name="license file",
-    subject="the file of --license is valid, and names the servers of SERVERNAME",
+    subject="the --license file is valid and lists the same servers as SERVERNAME",
     reasons={
         "error": _failure("`palclient license lint` shows the line, and what to write."),
         "other-servers": _failure("Write the same servers, in the same order, in both."),
@@ -222,7 +222,7 @@ AGREEMENT = CheckKind(
 QUORUM = CheckKind(
     code="PAL-D11",
     name="quorum",
-    subject="each server reaches the others",
+    subject="each server can reach the others",
     reasons={
         "no-quorum": _failure(
             "The server reaches no other server. Start those, or open the network between the"
@@ -245,7 +245,7 @@ QUORUM = CheckKind(
 MASTER = CheckKind(
     code="PAL-D12",
     name="master",
-    subject="one server is master, and the others follow it",
+    subject="one server is the master and the others follow it",
     reasons={
         "no-master": _failure("Repair what the other checks report."),
         "too-few": _failure(
@@ -263,7 +263,7 @@ MASTER = CheckKind(
 CLOCKS = CheckKind(
     code="PAL-D13",
     name="clocks",
-    subject="the clocks of servers and this computer differ by less than 5 minutes",
+    subject="the server clocks are within 5 minutes of this computer's",
     reasons={
         "server-clock": _failure(
             "Set the clock of this server: licenses begin and end by it, and logs mislead."
@@ -276,7 +276,7 @@ CLOCKS = CheckKind(
 FEATURES = CheckKind(
     code="PAL-D14",
     name="features",
-    subject="the feature exists, is not expired, and has a free seat",
+    subject="the feature exists, has not expired, and has a free seat",
     reasons={
         "overloaded": _failure(_OVERLOADED),
         "unauthorized": _failure(_ACCESS_KEY),
@@ -317,7 +317,7 @@ SEAT = CheckKind(
 TTL = CheckKind(
     code="PAL-D16",
     name="lease time",
-    subject="a lease outlasts a failover",
+    subject="the lease TTL is long enough to survive a failover",
     reasons={
         "short": _failure(
             "Clients lose their seats when the master fails. Set a longer ttl, or a shorter"
@@ -328,6 +328,6 @@ TTL = CheckKind(
 WARNINGS = CheckKind(
     code="PAL-D17",
     name="warnings",
-    subject="no server warns of its storage, or of a license or certificate that ends soon",
+    subject="no server reports a storage problem, or a license or certificate that expires soon",
     reasons={"warning": _warning("Tell the administrator of this server. Its log has more.")},
 )

@@ -30,7 +30,7 @@ def path(text: str) -> Path:
 
 def add_license(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
     """Add ``--license``, whose value is a list."""
-    meaning = "a license file, or a folder with *.dat and *.lic files; may be repeated"
+    meaning = "license file, or directory of *.dat and *.lic files; may be repeated"
     parser.add_argument(
         "--license", metavar="PATH", type=path, action="append", required=required, help=meaning
     )
@@ -42,7 +42,7 @@ def add_state_dir(parser: argparse.ArgumentParser) -> None:
         default = str(default_state_dir()).replace("%", "%%")
     except (ConfigError, OSError):  # the account of a service may have no home, or a closed one
         default = "none"
-    meaning = f"the server's folder for seats, history and log (default {default})"
+    meaning = f"state directory for seats, history and logs (default {default})"
     parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)
 
 

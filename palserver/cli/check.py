@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from palserver.site.loaded_files import Files
     from palserver.site.settings import Settings
 
-SUMMARY = "say what `palserver run` with these flags would serve, and what is wrong; start nothing"
+SUMMARY = (
+    "validate the configuration and show what `palserver run` would serve, without starting it"
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -8,14 +8,14 @@ from palclient.errors import ConfigError
 from palserver.cli.arguments import add_license, path
 from palserver.triad.member_config import members_of
 
-SUMMARY = "make the certificates with which the three machines of a license use etcd"
+SUMMARY = "generate etcd certificates for the three servers in a license"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_license(parser)
     add = parser.add_argument
-    add("folder", metavar="DIR", type=path, help="where to write; files that are there are kept")
+    add("folder", metavar="DIR", type=path, help="output directory; existing files are kept")
 
 
 def execute(arguments: argparse.Namespace) -> None:

@@ -24,7 +24,7 @@ from palserver.triad.member_config import (
     members_of,
 )
 
-SUMMARY = "print the configuration file of this machine's etcd member"
+SUMMARY = "print the configuration file for this machine's etcd member"
 
 TIMEOUT_S = 5.0
 
@@ -35,24 +35,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
     add = parser.add_argument
     add_license(parser)
-    add("--node", choices=ROLES, help="the SERVER line (default: that of this machine)")
+    add("--node", choices=ROLES, help="which SERVER line to use (default: this machine's)")
     for flag, meaning in {
-        "--etcd-ca": "the authority of all three (default: etcd-ca.pem beside the license)",
-        "--etcd-cert": "this machine's certificate (default: HOST-etcd.pem beside the license)",
-        "--etcd-key": "its private key, if that is in another file",
+        "--etcd-ca": "CA certificate for the cluster (default: etcd-ca.pem next to the license)",
+        "--etcd-cert": "this machine's certificate (default: HOST-etcd.pem next to the license)",
+        "--etcd-key": "the certificate's private key, if stored separately",
     }.items():
         add(flag, metavar="FILE", type=path, help=meaning)
-    add("--data-dir", metavar="DIR", type=path, help="default: /var/lib/etcd/HOST")
+    add(
+        "--data-dir",
+        metavar="DIR",
+        type=path,
+        help="etcd data directory (default: /var/lib/etcd/HOST)",
+    )
     add(
         "--port",
         type=port,
         default=DEFAULT_PORT,
-        help=f"for the license servers; the next one is for etcd itself (default {DEFAULT_PORT})",
+        help=f"etcd client port; peers use the next port (default {DEFAULT_PORT})",
     )
     add(
         "--join",
         action="store_true",
-        help="also remove a lost member from the running cluster, and add this machine",
+        help="also replace a lost member of the running cluster with this machine",
     )
 
 

@@ -20,19 +20,19 @@ from palserver.model.problems import utc_text
 from palserver.state.admin_channel import NotRunning, send_command
 from palserver.triad import local_copy
 
-SUMMARY = "list checkouts, returns, loans, denials with their causes, and the administrator's acts"
+SUMMARY = "list checkouts, check-ins, borrowing, denials with their causes, and admin actions"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
     add = parser.add_argument
-    add("--user", default="", help="only those of this user")
-    add("--feature", default="", help="only those of this feature")
-    add("--denied", action="store_true", help="only denials")
-    add("--since", metavar="TIME", type=_time, default=0, help=f"from this time on: {TIME_FORMS}")
-    add("--until", metavar="TIME", type=_end, default=LAST_US, help="up to this time")
-    add("--last", metavar="N", type=_count, default=sys.maxsize, help="only the newest N")
-    add("--json", action="store_true", help="print them as JSON")
+    add("--user", default="", help="filter by user")
+    add("--feature", default="", help="filter by feature")
+    add("--denied", action="store_true", help="show only denials")
+    add("--since", metavar="TIME", type=_time, default=0, help=f"start time: {TIME_FORMS}")
+    add("--until", metavar="TIME", type=_end, default=LAST_US, help="end time")
+    add("--last", metavar="N", type=_count, default=sys.maxsize, help="show only the last N events")
+    add("--json", action="store_true", help="print the events as JSON")
     add_state_dir(parser)
 
 

@@ -22,7 +22,7 @@ from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.site.machine import own_addresses
 from palserver.site.settings import KEY_FILE
 
-SUMMARY = "make this server's key and settings, and the request for its license"
+SUMMARY = "create this server's key, settings file and license request"
 
 REQUEST_FILE = "request.json"
 
@@ -30,10 +30,14 @@ REQUEST_FILE = "request.json"
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add = parser.add_argument
-    meaning = f"for {KEY_FILE} and {settings_file.NAME}, which are kept, and the request"
+    meaning = f"output directory; an existing {KEY_FILE} or {settings_file.NAME} is kept"
     add("folder", metavar="DIR", type=path, help=meaning)
-    add("--name", metavar="HOST", help="by which clients reach it (default: this machine's name)")
-    add("--port", type=int, default=DEFAULT_PORTS[0], help="of the server (default %(default)s)")
+    add(
+        "--name",
+        metavar="HOST",
+        help="host name that clients connect to (default: this machine's name)",
+    )
+    add("--port", type=int, default=DEFAULT_PORTS[0], help="server port (default %(default)s)")
 
 
 def execute(arguments: argparse.Namespace) -> None:

@@ -16,14 +16,16 @@ from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.state.admin_channel import NotRunning, send_command
 from palserver.state.password import LONGEST, SHORTEST, Password, last_password, write_password
 
-SUMMARY = "set the password of the console; asks for it, or reads one line of standard input"
+SUMMARY = "set the console password, from a prompt or one line of standard input"
 
 _UNCHANGED = "The password is unchanged."
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
-    parser.add_argument("--remove", action="store_true", help="let nobody log in any more")
+    parser.add_argument(
+        "--remove", action="store_true", help="remove the password, which disables login"
+    )
     add_state_dir(parser)
 
 

@@ -12,7 +12,7 @@ from palclient.text.excerpt import as_word, printable
 from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.state.admin_channel import send_command
 
-SUMMARY = "free the seats of a user"
+SUMMARY = "release a user's seats"
 
 SIMILAR_SHOWN = 3
 
@@ -22,9 +22,9 @@ _FORCE = "Add --force to free it here. The borrower can still use it until its t
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     parser.add_argument("feature", metavar="FEATURE")
-    parser.add_argument("user", metavar="USER", help="or USER@HOST")
-    parser.add_argument("host", metavar="HOST", nargs="?", help="default: on all hosts")
-    parser.add_argument("--force", action="store_true", help="also free borrowed seats")
+    parser.add_argument("user", metavar="USER", help="user name, or USER@HOST")
+    parser.add_argument("host", metavar="HOST", nargs="?", help="host name (default: all hosts)")
+    parser.add_argument("--force", action="store_true", help="also release borrowed seats")
     add_state_dir(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 

@@ -19,7 +19,7 @@ from palserver.history.report import as_csv, as_text, gather
 from palserver.state.admin_channel import NotRunning, send_command
 from palserver.triad import local_copy
 
-SUMMARY = "show peak use, hours and denials by feature, user and day"
+SUMMARY = "show peak usage, hours and denials by feature, user and day"
 
 # How an earlier report begins, also after a spreadsheet has saved it.
 _REPORT = re.compile(
@@ -34,18 +34,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--since",
         metavar="DATE",
         type=_day,
-        help="the first day, such as 2026-01-31 (default: all)",
+        help="first day to include, such as 2026-01-31 (default: all history)",
     )
     add = parser.add_argument
-    add("--until", metavar="DATE", type=_day, help="the last day (default: today)")
+    add("--until", metavar="DATE", type=_day, help="last day to include (default: today)")
     add(
         "--by-group",
         action="store_true",
-        help="add the use by each GROUP and HOST_GROUP of the options file",
+        help="also show usage for each GROUP and HOST_GROUP in the options file",
     )
     add("--json", action="store_true", help="print the report as JSON")
-    add("--csv", metavar="FILE", help="write it for a spreadsheet; - prints it")
-    add("--html", metavar="FILE", help="write it as one page with charts")
+    add("--csv", metavar="FILE", help="write the report as CSV; - writes to standard output")
+    add("--html", metavar="FILE", help="write the report as a single HTML page with charts")
     add_state_dir(parser)
 
 

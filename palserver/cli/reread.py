@@ -17,7 +17,7 @@ from palserver.cli.arguments import add_state_dir, path
 from palserver.state.admin_channel import NotRunning, send_command
 from palserver.state.state_folder import is_unused, used_state_dir
 
-SUMMARY = "make the running server read its settings, license, options and certificate again"
+SUMMARY = "reload the running server's settings, license, options and certificate"
 MOVED = (
     "If state-dir was changed, name the earlier folder with --state-dir to reach the server. To"
     " keep the seats and the history, stop the server and move the folder before the next start."
@@ -27,9 +27,9 @@ MOVED = (
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
-    meaning = "also if programs lose their seats, or clients are locked out"
+    meaning = "reload even if applications would lose seats or clients would be locked out"
     parser.add_argument("--force", action="store_true", help=meaning)
-    meaning = "the server's settings file, which may name its state folder"
+    meaning = "the server's settings file, used to find its state directory"
     parser.add_argument("--config", metavar="FILE", type=path, help=meaning)
     add_state_dir(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")

@@ -24,7 +24,7 @@ from palserver.state.state_folder import default_state_dir
 from palserver.triad.member_config import DEFAULT_PORT
 from palserver.wire.codec import TTL_LIMIT_S
 
-SUMMARY = "serve a license until stopped"
+SUMMARY = "run the license server until it is stopped"
 
 SHORTEST_TTL_S = 0.1
 WARN_LIMIT_DAYS = 3650
@@ -36,42 +36,45 @@ OBJECTS_PER_COLLECTION = 20_000
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add a flag for each member of `Settings`."""
     add = parser.add_argument
-    meaning = f"a file like the {settings_file.NAME} of `init`, with these flags as its keys"
+    meaning = (
+        f"settings file with these flags as keys, such as the {settings_file.NAME} from `init`"
+    )
     add("--config", metavar="FILE", type=path, help=meaning)
     add_license(parser, required=False)
     for flag, meaning in {
-        "--options": "the options file (default: that of the VENDOR line, or else VENDOR.opt"
-        " beside the license)",
-        "--server-key": "sign the answers with this key (default: server.pem beside the license)",
-        "--access-keys": "serve only clients with one of these keys, one on each line",
-        "--tls-cert": "serve TLS with this certificate chain (PEM)",
-        "--tls-key": "its private key, if that is in another file",
+        "--options": "options file (default: from the VENDOR line, or "
+        "VENDOR.opt next to the license)",
+        "--server-key": "key for signing responses (default: server.pem next to the license)",
+        "--access-keys": "require clients to send an access key from this file (one per line)",
+        "--tls-cert": "enable TLS with this certificate chain (PEM)",
+        "--tls-key": "the certificate's private key, if stored separately",
     }.items():
         add(flag, metavar="FILE", type=key_file if flag == "--access-keys" else path, help=meaning)
     add(
         "--allow-plain",
         action="store_true",
-        help="with --tls-cert, also serve clients without TLS, on the same port",
+        help="with --tls-cert, also accept unencrypted connections on the same port",
     )
     add_state_dir(parser)
     add(
         "--listen",
         metavar="ADDRESS",
-        help="HOST or HOST:PORT; 0.0.0.0 or :: for all addresses (default: the SERVER line)",
+        help="listen on HOST or HOST:PORT; use 0.0.0.0 or :: for all addresses (default: from the "
+        "SERVER line)",
     )
     add(
         "--ttl",
         metavar="S",
         type=seconds,
-        help=f"how long the seat of a silent client stays taken (default {DEFAULT_TTL_S:g}, and"
-        " more with thousands of desktops on TLS)",
+        help="lease TTL: seconds until an unresponsive client's seat is released (default "
+        f"{DEFAULT_TTL_S:g}, or longer with thousands of desktops on TLS)",
     )
     add(
         "--max-connections",
         metavar="N",
         type=connections,
-        help="how many connections stay open between requests; further clients connect for each"
-        " request (default: as many as the limit on open files allows)",
+        help="maximum number of keep-alive connections; additional clients reconnect for each "
+        "request (default: as many as the open file limit allows)",
     )
     add(
         "--trusted-proxy",
@@ -79,49 +82,62 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=address,
         action="append",
         default=[],
-        help="believe X-Forwarded-For from this IP address or network; may be repeated",
+        help="trust X-Forwarded-For from this IP address or network; may be repeated",
     )
     add(
         "--alias",
         metavar="NAME",
         action="append",
         default=[],
-        help="another name of this server, for curl and browsers; may be repeated",
+        help="additional host name for this server, for curl and browsers; may be repeated",
     )
     add(
         "--warn-days",
         metavar="N",
         type=days,
-        help=f"warn this long before a license or certificate ends (default {DEFAULT_WARN_DAYS})",
+        help="warn this many days before a license or certificate expires (default "
+        f"{DEFAULT_WARN_DAYS})",
     )
-    add("--node", choices=ROLES, help="the SERVER line, if several have this machine's host ID")
+    add(
+        "--node",
+        choices=ROLES,
+        help="which SERVER line to use if several match this machine's host ID",
+    )
     _add_etcd_arguments(parser)
 
 
 def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("with three SERVER lines")
+    group = parser.add_argument_group("triad (three SERVER lines)")
     add = group.add_mutually_exclusive_group().add_argument
     add(
         "--with-etcd",
         action="store_true",
-        help="also run this machine's member of etcd (the default without --etcd)",
+        help="also run this machine's etcd member (the default without --etcd)",
     )
-    add("--etcd", metavar="URL,...", help="the members of an etcd that you run yourself")
+    add("--etcd", metavar="URL,...", help="endpoints of an external etcd cluster")
     add = group.add_argument
     add(
         "--etcd-port",
         metavar="PORT",
         type=etcd_config.port,
-        help=f"for --with-etcd, which also uses the next one (default {DEFAULT_PORT})",
+        help=f"etcd port for --with-etcd; the next port is also used (default {DEFAULT_PORT})",
     )
-    add("--etcd-prefix", metavar="KEY", help="of this triad's keys (default /palserver/VENDOR)")
+    add(
+        "--etcd-prefix",
+        metavar="KEY",
+        help="prefix for this triad's etcd keys (default /palserver/VENDOR)",
+    )
     for flag, meaning in {
-        "--etcd-program": "for --with-etcd (default: etcd beside palserver, or on the PATH)",
-        "--etcd-ca": "the authority of etcd's certificates (default: etcd-ca.pem beside the"
-        " license; or else the keys of the SERVER lines, and with --etcd those of the system)",
-        "--etcd-cert": "the client certificate (default: HOST-etcd.pem beside etcd-ca.pem)",
-        "--etcd-key": "its private key, if that is in another file",
-        "--etcd-login": "a file with NAME:PASSWORD, if etcd has users",
+        "--etcd-program": (
+            "executable for --with-etcd (default: etcd next to palserver, or on the PATH)"
+        ),
+        "--etcd-ca": (
+            "CA certificate for etcd (default: etcd-ca.pem next to the license; "
+            "otherwise the keys in the SERVER lines or, with --etcd, the system trust store)"
+        ),
+        "--etcd-cert": "client certificate for etcd (default: HOST-etcd.pem next to etcd-ca.pem)",
+        "--etcd-key": "the certificate's private key, if stored separately",
+        "--etcd-login": "file containing NAME:PASSWORD, if etcd requires authentication",
     }.items():
         add(flag, metavar="FILE", type=path, help=meaning)
 

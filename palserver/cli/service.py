@@ -19,25 +19,30 @@ from palserver.state.state_folder import SERVICE_FOLDER
 if TYPE_CHECKING:
     from palserver.site.loaded_files import Files
 
-SUMMARY = "print or install a service that does `palserver run` with these flags"
+SUMMARY = "print or install a service that runs `palserver run` with these flags"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags of ``run``, and those of the service."""
     action = parser.add_mutually_exclusive_group()
-    action.add_argument("--install", action="store_true", help="start it now, and at each boot")
-    action.add_argument("--uninstall", action="store_true", help="remove it; its state stays")
+    action.add_argument(
+        "--install", action="store_true", help="install the service, and start it now and at boot"
+    )
+    action.add_argument(
+        "--uninstall", action="store_true", help="remove the service but keep its state"
+    )
     # Windows starts the service with it.
     action.add_argument("--hosted", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
-        "--name", type=name, default="palserver", help="of the service (default palserver)"
+        "--name", type=name, default="palserver", help="service name (default palserver)"
     )
     parser.add_argument(
         "--user",
         type=account,
-        help="run as this account, by default with the state in /var/lib/NAME (default: as you);"
-        " --install creates it if it is missing, and with --config keeps that of the service."
-        " On Windows: LocalService, NetworkService or LocalSystem (the default)",
+        help="account to run as (default: the current user). With this flag, the state directory "
+        "defaults to /var/lib/NAME. --install creates a missing account, and with --config keeps "
+        "an existing service's account. On Windows: LocalService, NetworkService or LocalSystem "
+        "(the default)",
     )
     run.add_arguments(parser)
 

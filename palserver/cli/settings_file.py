@@ -28,9 +28,9 @@ _SWITCH = dict.fromkeys(["yes", "true", "on", "1"], True)
 _SWITCH |= dict.fromkeys(["no", "false", "off", "0"], False)
 _FORM = "Write one setting on each line, such as: ttl = 120"
 _HEAD = """\
-# The settings of palserver. Each key is a flag of `palserver run`, and paths are relative to this
-# file. To set one, remove the # before it. Then run `palserver check --config` with this file, and
-# `palserver reread`, which names the settings that wait for a restart.
+# palserver settings. Each key is a `palserver run` flag, and paths are relative to this file.
+# Uncomment a line to set it. Then validate this file with `palserver check --config`, and apply it
+# with `palserver reread`, which lists any settings that require a restart.
 """
 
 _match_section = re.compile(r"\[(.*?)\]\s*(?:[#;].*)?").fullmatch

@@ -14,7 +14,7 @@ from palclient.cli.license import hostid, keygen, lint, new, show, sign
 def add_to(commands: Any) -> None:
     """Add the parsers of the command and of its parts."""
     parser = commands.add_parser(
-        "license", help="check, show or write a license file, or create a key"
+        "license", help="validate, inspect and create license files, and generate keys"
     )
     parts = parser.add_subparsers(metavar="PART", required=True)
     for part in (lint, show, new, sign, keygen, hostid):

@@ -13,11 +13,12 @@ from palclient.licenses.machine import machine_ids
 
 def add_to(parts: Any) -> None:
     """Add the parser."""
-    parser = parts.add_parser("hostid", help="print the host IDs of this machine")
+    parser = parts.add_parser("hostid", help="print this machine's host IDs")
     parser.add_argument(
         "--computer",
         action="store_true",
-        help="print the ID for a local license, which does not depend on a dock, Wi-Fi or a VPN",
+        help="print the computer ID for node-locked licenses, which is unaffected by docks, Wi-Fi "
+        "and VPNs",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

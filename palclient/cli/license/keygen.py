@@ -13,7 +13,7 @@ from palclient.cli.output import print_json, print_message, print_result
 def add_to(parts: Any) -> None:
     """Add the parser."""
     parser = parts.add_parser(
-        "keygen", help="create the key pair of a publisher or of a license server"
+        "keygen", help="generate a key pair for a publisher or a license server"
     )
     parser.add_argument("file", metavar="FILE", type=file_name, help="the file to create")
     parser.add_argument("--json", action="store_true", help="print JSON")

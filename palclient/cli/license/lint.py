@@ -41,14 +41,14 @@ from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, format_
 def add_to(parts: Any) -> None:
     """Add the parser."""
     parser = parts.add_parser(
-        "lint", help="check a license file, an options file, and whether SERVERNAME fits"
+        "lint", help="validate license and options files, and check that SERVERNAME matches"
     )
     parser.add_argument(
         "file",
         metavar="FILE",
         nargs="*",
         type=file_name,
-        help="the license files or folders of one server, or an options file alone",
+        help="one server's license files or directories, or just an options file",
     )
     parser.add_argument(
         "--options",
@@ -63,19 +63,19 @@ def add_to(parts: Any) -> None:
         help="an INI file whose SERVERNAME must list the same servers in the same order",
     )
     parser.add_argument(
-        "--key", metavar="FILE", type=file_name, help="the key pair that must have signed the lines"
+        "--key", metavar="FILE", type=file_name, help="verify signatures against this key pair"
     )
     parser.add_argument(
         "--publisher-key",
         metavar="KEY",
         type=parse_public_key,
-        help="the public key, 64 hexadecimal digits, that must have signed the lines",
+        help="verify signatures against this public key (64 hexadecimal digits)",
     )
     parser.add_argument(
         "--on",
         metavar="DATE",
         type=parse_day,
-        help="check expiry for this day (default today, in UTC)",
+        help="check expiration as of this date (default: today, in UTC)",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

@@ -50,18 +50,18 @@ _FOR_SERVERS = {
 def add_to(parts: Any) -> None:
     """Add the parser."""
     parser = parts.add_parser(
-        "new", help="write a signed license for a triad or a single server, or a trial"
+        "new", help="create a signed license for a triad, a single server or a trial"
     )
     parser.add_argument("file", metavar="FILE", type=file_name, help="the file to create")
     _add_server_lines(parser.add_argument_group("servers"))
     _add_feature_lines(parser.add_argument_group("features"))
-    _add_trial(parser.add_argument_group("a trial, in place of servers"))
+    _add_trial(parser.add_argument_group("trial (instead of servers)"))
     parser.add_argument(
         "--key",
         "--sign",
         metavar="FILE",
         type=file_name,
-        help="the key pair to sign with; created if missing (default: a new one, not kept)",
+        help="signing key pair, created if missing (default: a temporary key)",
     )
     parser.set_defaults(run=run, parser=parser)
 
@@ -74,34 +74,36 @@ def _add_server_lines(group: Any) -> None:
         action="append",
         default=[],
         dest="requests",
-        help="what `palserver init` wrote, in place of the next three; once for each server",
+        help="license request from `palserver init`, one per server; replaces --servers, "
+        "--hostids and --server-keys",
     )
     group.add_argument(
         "--servers",
         metavar="SERVERNAME",
-        help="as clients name them: port@host,port@host,port@host",
+        help="server addresses as used by clients: port@host,port@host,port@host",
     )
     group.add_argument(
         "--hostids",
         metavar="ID,ID,ID",
-        help="the host ID of each server, in the same order; blanks separate those of one server",
+        help="each server's host ID, in the same order; separate multiple IDs for one server with "
+        "spaces",
     )
     group.add_argument(
         "--server-keys",
         metavar="KEY,KEY,KEY",
-        help="the public key of each server, in the same order, if it signs its answers",
+        help="each server's public key, in the same order, for signed responses",
     )
     group.add_argument(
         "--primary-is-master",
         action="store_true",
-        help="let the primary become master again when it returns",
+        help="make the primary the master again when it recovers",
     )
     group.add_argument(
         "--heartbeat-interval",
         metavar="S",
         type=int,
-        help="0 to 120; a server of a triad is lost after about four times S seconds of silence"
-        f" (default: after {DEFAULT_SILENCE_S} s)",
+        help="0 to 120; a triad server is considered down after about four times S seconds "
+        f"without a response (default: after {DEFAULT_SILENCE_S} s)",
     )
 
 
@@ -112,12 +114,12 @@ def _add_feature_lines(group: Any) -> None:
         action="append",
         required=True,
         dest="features",
-        help="a feature and its seats, or for a trial only its name; may be repeated",
+        help="feature name and seat count (name only for a trial); may be repeated",
     )
     group.add_argument(
         "--add",
         action="store_true",
-        help="let the seats add to those of the customer's other files (INCREMENT lines)",
+        help="add these seats to the customer's existing licenses (INCREMENT lines)",
     )
     group.add_argument(
         "--version", metavar="V", action="append", help="the version of all features (default 1.0)"
@@ -126,36 +128,36 @@ def _add_feature_lines(group: Any) -> None:
         "--starts",
         metavar="DATE",
         type=parse_day,
-        help="the first day of all features, as for a renewal (default: at once)",
+        help="start date of all features, useful for renewals (default: immediately)",
     )
     group.add_argument(
         "--expires",
         metavar="DATE",
         type=parse_expiry,
         action="append",
-        help="the last day of all features, such as 2030-12-31 (default: permanent)",
+        help="last valid day of all features, such as 2030-12-31 (default: perpetual)",
     )
     group.add_argument(
         "--borrow",
         metavar="HOURS",
         type=integer(1, BORROW_LIMIT_HOURS),
-        help="let the seats of all features be borrowed for this long (default: not at all)",
+        help="maximum borrowing time for all features (default: no borrowing)",
     )
     group.add_argument(
-        "--vendor", metavar="NAME", default="palisade", help="the vendor daemon (default palisade)"
+        "--vendor", metavar="NAME", default="palisade", help="vendor daemon name (default palisade)"
     )
     group.add_argument(
         "--vendor-string",
         metavar="TEXT",
         type=_parse_vendor_string,
-        help="a signed text that applications read as lease.vendor_string",
+        help="signed text that applications can read as lease.vendor_string",
     )
     group.add_argument(
         "--dup-group",
         metavar="UHD",
         type=_parse_dup_group,
-        help="checkouts with the same user (U), host (H) and display (D) share their seats:"
-        " some of these letters, SITE or NONE (default)",
+        help="share seats between checkouts with the same user (U), host (H) and display (D); any "
+        "combination of these letters, SITE or NONE (default)",
     )
 
 
@@ -164,12 +166,12 @@ def _add_trial(group: Any) -> None:
         "--trial-days",
         metavar="N",
         type=integer(1, TRIAL_DAYS_LIMIT),
-        help="write a trial for any computer, which ends N days after its first use there",
+        help="create a trial that works on any computer and expires N days after first use",
     )
     group.add_argument(
         "--trial-id",
         metavar="ID",
-        help="a trial with another ID starts anew, as an extension or for the next version",
+        help="trial ID; a new ID restarts the trial, for an extension or a new version",
     )
 
 

@@ -20,7 +20,7 @@ from palclient.secrecy import hide_in_values
 
 def add_to(parts: Any) -> None:
     """Add the parser."""
-    parser = parts.add_parser("show", help="show what a license file says")
+    parser = parts.add_parser("show", help="show the contents of a license file")
     parser.add_argument("file", metavar="FILE", type=file_name)
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.set_defaults(run=run, parser=parser)

@@ -22,11 +22,11 @@ from palclient.text.diagnostics import DiagnosticLog
 
 def add_to(parts: Any) -> None:
     """Add the parser."""
-    parser = parts.add_parser("sign", help="sign each line of a license that you have written")
+    parser = parts.add_parser("sign", help="sign each line of a license template")
     parser.add_argument("template", metavar="TEMPLATE", type=file_name, help="the license to sign")
     parser.add_argument("file", metavar="FILE", type=file_name, help="the file to create")
     parser.add_argument(
-        "--key", metavar="KEY", type=file_name, required=True, help="the file of the key pair"
+        "--key", metavar="KEY", type=file_name, required=True, help="the key pair file"
     )
     parser.set_defaults(run=run, parser=parser)
 

@@ -63,7 +63,7 @@ from palclient.secrecy import hide_secrets
 
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
-    help_text = "write new license servers into many INI files, and undo it"
+    help_text = "update the license servers in many INI files, or undo an update"
     add_arguments(commands.add_parser("redirect", help=help_text, epilog=EPILOG))
 
 
@@ -102,7 +102,7 @@ def _parse(words: list[str], command: str, others: list[str]) -> argparse.Namesp
     prog = get_program_name()
     parser = argparse.ArgumentParser(
         prog="palclient redirect" if prog == "palclient" else prog,
-        description="Write new license servers into many INI files.",
+        description="Update the license servers in many INI files.",
         epilog=f"{EPILOG}. Other commands: {', '.join(others)}",
     )
     parser.add_argument("--version", action="version", version=f"palclient {__version__}")

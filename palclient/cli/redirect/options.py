@@ -12,20 +12,20 @@ from palclient.platforms import registry
 from palclient.redirect.file_batches import MAX_JOBS
 from palclient.text.lexical import PORT_LIMIT
 
-EPILOG = """exit codes, of which the first that applies counts: 2 wrong usage, an invalid
-SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not answer, or none is
-master; 130 interrupted; 3 --check found files to change; 1 a file failed, or was changed by
-somebody else meanwhile; 4 no file has a SERVERNAME; 9 --check: no file matches --from; 0 every file
-is as it should be"""
+EPILOG = """exit codes, in order of precedence: 2 usage error, invalid
+SERVERNAME, or --verify found the wrong servers; 5, 6 --verify: a server does not respond, or there
+is no master; 130 interrupted; 3 --check found files to change; 1 a file failed or was modified
+concurrently; 4 no file has a SERVERNAME; 9 --check: no file matches --from; 0 all files are
+up to date"""
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add all options."""
     _add_files(parser.add_argument_group("files"))
-    _add_registry(parser.add_argument_group("registry of Windows"))
+    _add_registry(parser.add_argument_group("Windows registry"))
     _add_edits(parser.add_argument_group("what to write"))
     _add_safeguards(parser.add_argument_group("safeguards"))
-    _add_output(parser.add_argument_group("output and speed"))
+    _add_output(parser.add_argument_group("output and performance"))
     # These abbreviations were unique in 0.1.0.
     for dest, words in {"report": "--r --re", "make_ini": "--m --ma --mak --make --make-"}.items():
         parser.add_argument(*words.split(), dest=dest, type=file_name, help=argparse.SUPPRESS)
@@ -36,7 +36,8 @@ def _add_files(group: Any) -> None:
         "paths",
         metavar="PATH",
         nargs="*",
-        help="a file, a folder (all *.ini below it), or a pattern: 'C:\\Users\\*\\app\\*.ini'",
+        help="a file, a directory (searched recursively for *.ini), or a pattern such as "
+        "'C:\\Users\\*\\app\\*.ini'",
     )
     group.add_argument(
         "--list",
@@ -45,13 +46,13 @@ def _add_files(group: Any) -> None:
         type=file_name,
         action="append",
         default=[],
-        help="read paths from this file, one a line, or from an earlier report; - is stdin",
+        help="read paths from a file (one per line) or an earlier report; - reads standard input",
     )
     group.add_argument(
         "--only-failed",
         metavar="REPORT",
         type=file_name,
-        help="only the files that failed in an earlier run, from its --report or --json",
+        help="retry only the files that failed in an earlier run's --report or --json output",
     )
 
 
@@ -61,19 +62,19 @@ def _add_registry(group: Any) -> None:
         metavar="VENDOR",
         action="append",
         default=[],
-        help="change the servers in VENDOR_LICENSE_FILE, in FLEXnet's keys and in the stored"
-        " environment of this machine and this user; may be repeated",
+        help="update VENDOR_LICENSE_FILE in FLEXnet's registry keys and in the persistent system "
+        "and user environment variables; may be repeated",
     )
     group.add_argument(
         "--every-user",
         action="store_true",
-        help="with --registry: also for the other users who are logged on",
+        help="with --registry, include other logged-on users",
     )
     group.add_argument(
         "--make-reg",
         metavar="FILE",
         type=file_name,
-        help="with --registry and --to: create this .reg file, on any system, and end",
+        help="with --registry and --to, create this .reg file and exit; works on any platform",
     )
 
 
@@ -81,7 +82,7 @@ def _add_edits(group: Any) -> None:
     edit = group.add_mutually_exclusive_group(required=True)
     edit.add_argument("--to", metavar="SPEC", help="write this SERVERNAME: 27000@a,27000@b,27000@c")
     edit.add_argument(
-        "--port", metavar="N", type=integer(1, PORT_LIMIT), help="change the port, keep the hosts"
+        "--port", metavar="N", type=integer(1, PORT_LIMIT), help="change only the port"
     )
     edit.add_argument(
         "--undo",
@@ -90,7 +91,7 @@ def _add_edits(group: Any) -> None:
         help="undo the run that wrote this journal",
     )
     edit.add_argument(
-        "--journals", action="store_true", help="list the journals of earlier runs, and end"
+        "--journals", action="store_true", help="list the journals of earlier runs and exit"
     )
     group.add_argument(
         "--from",
@@ -105,33 +106,37 @@ def _add_edits(group: Any) -> None:
         metavar="HOST",
         action="append",
         default=[],
-        help="change only files that name this host, or one like 'lic*'; may be repeated",
+        help="change only files that list this host, which can be a pattern such as 'lic*'; may "
+        "be repeated",
     )
     group.add_argument(
         "--add",
         metavar="SECTION",
-        help="add SERVERNAME to this section where a file has none; create missing files",
+        help="add SERVERNAME to this section if a file has none, and create missing files",
     )
     group.add_argument(
         "--make-ini",
         metavar="FILE",
         type=file_name,
-        help="with --to: create this INI file for the installers of new clients, and end",
+        help="with --to, create this INI file for client installers and exit",
     )
 
 
 def _add_safeguards(group: Any) -> None:
     group.add_argument(
-        "--dry-run", action="store_true", help="show what would change, write nothing"
+        "--dry-run", action="store_true", help="show what would change without writing anything"
     )
     group.add_argument(
-        "--check", action="store_true", help="write nothing; exit with 3 if files need changing"
+        "--check",
+        action="store_true",
+        help="write nothing, and exit with 3 if any file needs changing",
     )
     group.add_argument(
         "--verify",
         action="store_const",
         const="all",
-        help="write nothing unless the new servers are a triad in this order, with a master",
+        help="before writing, verify that the new servers form a triad in this order and have a "
+        "master",
     )
     # A value after a blank would be taken for a path.
     group.add_argument(
@@ -139,20 +144,18 @@ def _add_safeguards(group: Any) -> None:
         dest="verify",
         action="store_const",
         const="master",
-        help="write nothing unless one of the new servers is master",
+        help="before writing, verify only that one of the new servers is the master",
     )
-    group.add_argument(
-        "--force", action="store_true", help="write even if --verify finds something wrong"
-    )
+    group.add_argument("--force", action="store_true", help="write even if --verify fails")
     group.add_argument(
         "--allow-group-change",
         action="store_true",
-        help="change your own files even if you cannot keep their group",
+        help="change files that you own even if their group cannot be preserved",
     )
     group.add_argument(
         "--preserve-mtime",
         action="store_true",
-        help="keep the modification time of each file; without it, that is the time of the run",
+        help="preserve each file's modification time (default: set it to the time of the run)",
     )
     group.add_argument(
         "--journal",
@@ -163,22 +166,22 @@ def _add_safeguards(group: Any) -> None:
 
 def _add_output(group: Any) -> None:
     group.add_argument(
-        "--report", metavar="FILE.csv", type=file_name, help="write a table of all files"
+        "--report", metavar="FILE.csv", type=file_name, help="write a CSV report of all files"
     )
-    group.add_argument("--by-machine", action="store_true", help="print a line for each machine")
+    group.add_argument("--by-machine", action="store_true", help="print one line per machine")
     group.add_argument("--json", action="store_true", help="print JSON")
     group.add_argument(
         "--jobs",
         metavar="N",
         type=integer(1, MAX_JOBS),
-        help=f"files at a time, 1 to {MAX_JOBS} (default: {MAX_JOBS})",
+        help=f"number of files to process in parallel, 1 to {MAX_JOBS} (default: {MAX_JOBS})",
     )
     group.add_argument(
         "--path-timeout",
         metavar="S",
         type=seconds,
         default=10.0,
-        help="give up a path that does not answer within S seconds (default 10)",
+        help="timeout for an unresponsive path, in seconds (default 10)",
     )
 
 
