@@ -44,9 +44,9 @@ class ControlRefused(Exception):
 
 
 class Control:
-    """The control port of ``triad``, for the duration of a ``with`` block.
+    """Serve the HTTP control API for ``triad`` inside a ``with`` block.
 
-    ``port=0`` means any free port. ``acts`` executes the same requests without HTTP. Raises
+    ``port=0`` picks a free port. ``acts`` executes the same requests without HTTP. Raises
     FakeTriadError if the port cannot be bound.
     """
 
@@ -79,11 +79,11 @@ class Control:
 
     @property
     def page(self) -> str:
-        """The URL of the web page."""
+        """The dashboard URL."""
         return f"http://127.0.0.1:{self.port}/"
 
     def wait_for_page(self, timeout: float) -> bool:
-        """Return whether a browser opens the page within ``timeout`` seconds."""
+        """Block for up to ``timeout`` seconds, and return whether the dashboard was opened."""
         return self._updates.was_opened.wait(timeout)
 
     def __enter__(self) -> Self:

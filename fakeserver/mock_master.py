@@ -45,21 +45,20 @@ ELECTION_LIMIT = 1_000  # ticks until all nodes know the master; it takes about 
 def answer(
     features: Mapping[str, int] | None = None, *, servers: str | None = None, ttl_s: float = 180.0
 ) -> Callable[[httpx.Request], httpx.Response]:
-    """Return a function that answers requests as the serving master of a new triad.
+    """Return a request handler that acts as the master of a new triad.
 
-    Use it where a mock takes a function from request to response: ``httpx.MockTransport``, a side
-    effect of respx, a callback of pytest-httpx. The same requests get the same replies. Threads may
-    call it at the same time. A request of httpx2 gets a response of httpx2.
+    Use it with ``httpx.MockTransport``, as a respx side effect, or as a pytest-httpx callback. The
+    handler is deterministic and thread-safe. It returns httpx2 responses for httpx2 requests.
 
     Args:
-        features: The number of seats of each pool.
-        servers: The SERVERNAME of a client that names three servers. The second and third answer as
-            standbys. None: the master answers at every address.
-        ttl_s: How long a lease lasts, in seconds. Clients renew it after a third of that. The mock
-            has no clock: it frees a seat only when the seat is returned.
+        features: The seat count for each feature.
+        servers: The client's SERVERNAME, if it lists three servers. The second and third respond as
+            standbys. With None, the master responds at every address.
+        ttl_s: The lease TTL in seconds. Clients renew after a third of the TTL. The mock has no
+            clock, so a seat is only released by a check-in.
 
     Raises:
-        ValueError: an argument is out of range, or ``servers`` is not a valid SERVERNAME.
+        ValueError: An argument is out of range, or ``servers`` is not a valid SERVERNAME.
     """
     # Here, so that the package can be imported where h11 is missing.
 

@@ -5,7 +5,7 @@
     with checkout("RISK_IND80") as lease:
         run_the_application(lease)
 
-The import loads only this file; each name is imported from its module when it is first used.
+Public names are imported lazily, on first use.
 """
 
 import sys

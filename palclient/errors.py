@@ -1,8 +1,8 @@
 """All errors that palclient raises.
 
-Messages are written for administrators: what failed, what was tried and in which order, what each
-server answered. ``str(error)`` is the message followed by the advice. ``error.user_message`` is for
-end users. Errors keep their attributes when pickled.
+Messages are written for administrators: what failed, what was tried and in which order, and how
+each server responded. ``str(error)`` is the message followed by the advice. ``error.user_message``
+is for end users. Errors keep their attributes when pickled.
 """
 
 import sys
@@ -35,8 +35,8 @@ class PalError(Exception):
         message: What failed, without the advice.
         advice: What to do next; may be empty.
         code: The FLEXnet error number for the same problem, such as -4, or None.
-        retryable: Whether the same call may succeed later without a change of the configuration.
-        local_license: For a checkout with ``license_file``, why that could not be used; else None.
+        retryable: Whether the same call may succeed later without a configuration change.
+        local_license: Why the checkout's ``license_file`` could not be used, or None.
     """
 
     code: int | None = None
@@ -96,11 +96,11 @@ class ConfigError(PalError, ValueError):
 
     Attributes:
         path: The file, or None.
-        line: The line, from 1, or None.
-        column: The column, from 1, or None.
+        line: The 1-based line number, or None.
+        column: The 1-based column number, or None.
         reason: ``no-server`` if nothing sets SERVERNAME; ``outranked`` or ``not-saved`` from
             ``save_servername``; ``no-loan`` or a name that begins with ``loan-`` if a seat cannot
-            be borrowed or returned; else empty.
+            be borrowed or returned; otherwise empty.
     """
 
     reason: str = ""
@@ -134,12 +134,12 @@ class ConfigError(PalError, ValueError):
 
 
 class ServerNameError(ConfigError):
-    """SERVERNAME is not one server or one triad.
+    """SERVERNAME does not specify a valid server or triad.
 
     Attributes:
-        value: The refused text.
-        position: The offset of the wrong character in ``value``, from 0.
-        suggestion: The corrected value if it is evident, else None.
+        value: The invalid value.
+        position: The 0-based offset of the invalid character in ``value``.
+        suggestion: The corrected value if the fix is obvious, otherwise None.
     """
 
     _for_user = mark(
@@ -165,7 +165,7 @@ class ServerNameError(ConfigError):
 
 
 class IniError(ConfigError):
-    """An INI file cannot be read, or does not set SERVERNAME to one value."""
+    """An INI file cannot be read, or does not set SERVERNAME to a single value."""
 
 
 class LicenseFileError(ConfigError):
@@ -179,7 +179,7 @@ class CheckoutDenied(PalError):
 
     Attributes:
         feature: The requested feature.
-        reason: The protocol's name of the problem.
+        reason: The protocol's reason code.
     """
 
     _is_for_loan = False
@@ -202,7 +202,7 @@ class SeatsTaken(CheckoutDenied):
     Attributes:
         in_use: The number of seats in use, or None.
         total: The number of seats, or None.
-        retry_after_s: When the server recommends to retry, in seconds, or None.
+        retry_after_s: The server's suggested retry delay in seconds, or None.
     """
 
     retryable = True
@@ -226,14 +226,14 @@ class SeatsTaken(CheckoutDenied):
 
 
 class LocalLicenseRefused(CheckoutDenied):
-    """The file of ``license_file`` has no usable line; see ``PalError.local_license``."""
+    """``license_file`` has no usable line; see ``PalError.local_license``."""
 
     _hint = ""  # a key of FILE_HINTS, which says more than the reason
     _told = ""  # a translated text, which says more than the hint
 
     @property
     def cause(self) -> str:
-        """Why, such as ``other-machine``, ``ended`` or ``trial-ended``; the same as ``reason``."""
+        """An alias for ``reason``, such as ``other-machine``, ``ended`` or ``trial-ended``."""
         return self.reason
 
     def _describe_for_user(self) -> str:
@@ -246,7 +246,7 @@ class LocalLicenseRefused(CheckoutDenied):
 
 
 class TriadUnavailable(PalError):
-    """No serving master answered in time.
+    """No active master responded in time.
 
     Attributes:
         probes: The requests that were sent, in order, with duration and outcome.
@@ -277,7 +277,7 @@ class TriadUnavailable(PalError):
 
 
 class NoServerReachable(TriadUnavailable):
-    """No node answered."""
+    """No node responded."""
 
     code = -15
     probes: tuple[Probe, ...] = ()
@@ -296,7 +296,7 @@ class NoServerReachable(TriadUnavailable):
 class FeatureNotLicensed(CheckoutDenied, NoServerReachable):
     """The servers proved that the publisher has not licensed this feature to them.
 
-    It is also a ``NoServerReachable``, which earlier releases raised for it.
+    Subclasses ``NoServerReachable``, which earlier releases raised in this case.
     """
 
     code = -5
@@ -310,7 +310,7 @@ class FeatureNotLicensed(CheckoutDenied, NoServerReachable):
 
 
 class NoQuorum(TriadUnavailable):
-    """Nodes answered, but none may serve: that takes two connected nodes of three."""
+    """Nodes responded, but there is no quorum. Two of the three nodes must be connected."""
 
     code = -97
     _for_user = mark(
@@ -320,7 +320,7 @@ class NoQuorum(TriadUnavailable):
 
 
 class CheckoutTimeout(TriadUnavailable, TimeoutError):
-    """A master was serving but did not answer before the deadline."""
+    """A master was serving but did not respond before the deadline."""
 
     code = -7
     _for_user = mark(
@@ -333,10 +333,10 @@ class LeaseLost(PalError):
 
     Attributes:
         reason: Why it was lost.
-        last_confirmed_s_ago: Seconds since the last request that a master confirmed was sent.
+        last_confirmed_s_ago: Seconds since the last confirmed request was sent.
         feature: The name of the feature, or empty.
         cause: ``license-ended``, ``loan-ended``, ``not-running`` (the process could not renew), the
-            reason for which a master denied the seat when it was claimed again, or empty.
+            master's reason for denying a reclaim, or empty.
     """
 
     code = -41
@@ -389,9 +389,9 @@ class ClientClosed(PalError):
 
 
 class ActivationRefused(PalError):
-    """The publisher's shop has refused a key. ``Product.activate`` raises it.
+    """Raised by ``Product.activate`` when the publisher's shop rejects a license key.
 
-    The license dialog shows the message as it is, so write it for the user.
+    The license dialog displays the message verbatim, so write it for end users.
     """
 
     _for_user = mark("This key was not accepted. Check it, or ask your supplier.")
@@ -403,7 +403,7 @@ class ActivationRefused(PalError):
 
     @property
     def user_message(self) -> str:
-        """The message; a general sentence if that is empty."""
+        """The message, or a generic one if it is empty."""
         return self._text or translate(self._for_user)
 
 

@@ -1,4 +1,4 @@
-"""The events that ``on_event`` is called with."""
+"""The events passed to ``on_event``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def _unpickle(lease_id: str, grant: Grant) -> Acquired:
 class Acquired(Value):
     """A seat was granted.
 
-    ``lease_ref`` refers weakly to the lease, so that kept events do not keep seats.
+    ``lease_ref`` is a weak reference, so storing the event does not keep the seats checked out.
     """
 
     lease_id: str
@@ -25,9 +25,9 @@ class Acquired(Value):
 
     @property
     def lease(self) -> Any:
-        """What ``checkout`` returns: a listener may be called before its caller has it.
+        """The lease, which a listener may receive before ``checkout`` has returned it.
 
-        None if the application has dropped it, and in a copy that was pickled.
+        None if the application has dropped the lease, or if the event was unpickled.
         """
         return self.lease_ref()
 
@@ -37,7 +37,7 @@ class Acquired(Value):
 
 
 class Waiting(Value):
-    """The pool is full; the checkout is at place ``position`` (from 1) of ``of`` in the queue."""
+    """The pool is full, and the checkout is queued at ``position`` (1-based) out of ``of``."""
 
     lease_id: str
     position: int
@@ -45,20 +45,20 @@ class Waiting(Value):
 
 
 class Suspect(Value):
-    """A due renewal is not confirmed; the lease is still valid for ``expires_in_s`` seconds."""
+    """A renewal is overdue. The lease remains valid for ``expires_in_s`` seconds."""
 
     lease_id: str
     expires_in_s: float
 
 
 class Recovered(Value):
-    """A master confirmed a suspect lease; it was valid all the time."""
+    """A master renewed a suspect lease. The lease was valid throughout."""
 
     lease_id: str
 
 
 class MasterChanged(Value):
-    """Another node is master, in a new ``term``. ``old`` is None if none was known."""
+    """A different node became master in a new ``term``. ``old`` is None if unknown."""
 
     old: Endpoint | None
     new: Endpoint
@@ -66,10 +66,10 @@ class MasterChanged(Value):
 
 
 class Reacquired(Value):
-    """The lease has a new grant: after a loss, from another source, or because its loan changed.
+    """The lease has a new grant after a loss, a change of source, or a change in borrowing.
 
-    ``same_seat`` is False if somebody else may have held the seat in between. ``grant.seq``
-    compares only within one ``grant.cluster``.
+    ``same_seat`` is False if someone else may have held the seat in between. ``grant.seq`` values
+    are only comparable within the same ``grant.cluster``.
     """
 
     lease_id: str
@@ -85,14 +85,14 @@ class Lost(Value):
 
 
 class Returned(Value):
-    """The seat was returned. ``confirmed`` is False if no master has confirmed it yet."""
+    """The seat was released. ``confirmed`` is False if no master has confirmed it yet."""
 
     lease_id: str
     confirmed: bool
 
 
 class Resumed(Value):
-    """The machine slept, or the process was stopped, for ``gap_s`` seconds."""
+    """The machine slept, or the process was suspended, for ``gap_s`` seconds."""
 
     gap_s: float
 

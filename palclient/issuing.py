@@ -1,4 +1,4 @@
-"""Issue signed licenses from code, for example in a web shop. Needs the extra ``signing``.
+"""Issue signed licenses from code, for example in a web shop. Requires the ``signing`` extra.
 
     key = PublisherKey.load("publisher.pem")
     server = Server.from_request("request.json")
@@ -47,7 +47,7 @@ _match_name = re.compile(r"\w[\w.+-]{0,99}").fullmatch
 
 
 class PublisherKey:
-    """The key pair with which a publisher signs licenses. Get one by `generate` or `load`."""
+    """A publisher's key pair for signing licenses. Create one with `generate` or `load`."""
 
     def __init__(self, pair: SigningKey) -> None:
         given: object = pair
@@ -78,10 +78,10 @@ class PublisherKey:
 
     @classmethod
     def from_pem(cls, text: str | bytes) -> PublisherKey:
-        """Read the content of a key file, as from a variable or a secret store.
+        """Load a key from PEM data, such as from an environment variable or a secret store.
 
         Raises:
-            ConfigError: It is no key. The error never quotes the text.
+            ConfigError: The data is not a valid key. The error never includes the data.
         """
         given: object = text.encode(errors="replace") if isinstance(text, str) else text
         if not isinstance(given, bytes):
@@ -94,7 +94,7 @@ class PublisherKey:
 
     @property
     def public(self) -> str:
-        """The public key, as ``publisher_keys`` takes it."""
+        """The public key, in the format that ``publisher_keys`` expects."""
         return self._pair.public.hex()
 
     def __repr__(self) -> str:
@@ -103,21 +103,23 @@ class PublisherKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Feature:
-    """What is sold of one program or module. Raises ConfigError for an invalid member.
+    """The license terms for one application or add-on. Raises ConfigError for invalid fields.
 
     Attributes:
-        name: What the application checks out.
-        seats: How many may use it at a time. Only, and always, for a license with servers.
+        name: The feature name that the application checks out.
+        seats: The number of concurrent seats. Required for floating licenses, and not allowed
+            otherwise.
         version: The highest version that may be checked out.
         starts: The first valid day, in UTC.
-        expires: The last valid day, in UTC; None for a permanent license.
-        trial_days: Without servers: it ends this many days after its first use on a computer.
-        borrow_hours: With servers: seats may be borrowed for this long.
-        dup_group: With servers: checkouts with the same user (U), host (H) and display (D) share a
-            seat. Some of these letters, ``SITE`` or ``NONE``.
-        trial_id: With ``trial_days``: a trial with another id starts anew, as an extension or for
-            the next version. Programs before 0.4.0 refuse a line that has one.
-        vendor_string: A signed text without double quotes, read as ``lease.vendor_string``.
+        expires: The last valid day, in UTC, or None for a perpetual license.
+        trial_days: Days from first use on a computer until expiration. Not for floating licenses.
+        borrow_hours: The maximum borrowing time. Floating licenses only.
+        dup_group: Share a seat between checkouts with the same user (U), host (H) and display (D).
+            Any combination of these letters, ``SITE`` or ``NONE``. Floating licenses only.
+        trial_id: A new ID restarts the trial, for an extension or a new version. Requires
+            ``trial_days``. Clients older than 0.4.0 reject lines with a trial ID.
+        vendor_string: Signed text, exposed as ``lease.vendor_string``. Must not contain double
+            quotes.
     """
 
     name: str = field(kw_only=False)
@@ -162,18 +164,19 @@ def issue_license(
     hostid: str | None = None,
     add: bool = False,
 ) -> str:
-    """Return the text of a signed license: for servers, for one computer, or a trial.
+    """Return the text of a signed floating, node-locked or trial license.
 
     Args:
         key: The publisher's key.
         vendor: The publisher's name in the file, one word.
-        features: At least one. Each name may stand once, unless ``add`` is set.
-        servers: One server, or the three of a triad.
-        hostid: In place of ``servers``: the one computer of a local license. Without both, the
-            license is a trial for any computer, and each feature needs an end.
-        add: The seats add to those of the customer's other files. Without it the order is a rival
-            of the others without ``add``, as a renewal or an upgrade is: the customer gets the best
-            of each, never their sum. Seats that were added stay until their own last day.
+        features: One or more features. Names must be unique unless ``add`` is set.
+        servers: One server, or three for a triad.
+        hostid: The computer ID or host ID for a node-locked license, instead of ``servers``. If
+            neither is given, the license is a trial for any computer, and every feature must
+            expire.
+        add: Add these seats to the customer's existing licenses. Orders without ``add``, such as
+            renewals and upgrades, overlap instead: the customer gets the best terms of each, never
+            their sum. Added seats remain valid until their own expiration date.
 
     Raises:
         ConfigError: A value is invalid, or a line would license nothing.

@@ -1,4 +1,4 @@
-"""The names of license files, where release 87c3004 had them."""
+"""License file types and functions, re-exported for backward compatibility."""
 
 from palclient.licenses.file.feature_lines import Component, FeatureLine, PackageLine
 from palclient.licenses.file.hostid import is_hostid_of

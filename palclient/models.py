@@ -26,8 +26,8 @@ IDLE_REASON = "it was idle"
 class Endpoint(Value):
     """One entry of SERVERNAME.
 
-    ``host`` is a DNS name, an IPv4 address, or an IPv6 address without brackets, in the case in
-    which it was written. ``port`` is 1 to 65535, or None for one of 27000 to 27009.
+    ``host`` is a DNS name, an IPv4 address, or an IPv6 address without brackets, with its case
+    preserved. ``port`` is 1 to 65535, or None for one of 27000 to 27009.
     """
 
     host: str
@@ -49,7 +49,7 @@ class ServerName(Value):
 
     @property
     def is_triad(self) -> bool:
-        """Whether there are three servers, not one."""
+        """Whether the value lists three servers."""
         return len(self.endpoints) == 3
 
     @property
@@ -82,17 +82,23 @@ class Holder(Value):
 
 
 class Grant(Value):
-    """Seats that a master granted.
+    """Seats granted by a master.
 
-    ``seq`` is the fencing token: it never falls within one ``cluster`` and changes only when the
-    seats are granted again. In seconds: the grant ends after ``ttl_s`` without renewal, the server
-    asks for a renewal every ``renew_s``, and the request was parked for ``waited_s`` before it was
-    served. ``granted_at`` is RFC 3339, in UTC, as is ``borrowed_until``, which is empty unless the
-    seats are borrowed. ``license_expires`` (``2030-12-31``; empty for none) and ``vendor_string``
-    are those of their license line. ``idle_s`` is how long the user may be idle; 0 for no limit.
-    ``borrow_limit_s`` is the longest loan for this holder; None if the server does not say.
-    ``is_local``: the seats are from a license file on this computer, not from a server.
-    ``is_trial``: that license is a trial.
+    Attributes:
+        seq: The fencing token. It never decreases within a ``cluster``, and changes only when the
+            seats are granted again.
+        ttl_s: Seconds until the grant expires without a renewal.
+        renew_s: The renewal interval that the server requests, in seconds.
+        waited_s: Seconds that the request was parked before it was served.
+        granted_at: The time of the grant, in RFC 3339 format (UTC).
+        borrowed_until: When borrowed seats expire, in the same format. Empty if not borrowed.
+        license_expires: The license line's last valid day, such as ``2030-12-31``. Empty if
+            perpetual.
+        vendor_string: The license line's VENDOR_STRING.
+        idle_s: The idle timeout in seconds, or 0 for no limit.
+        borrow_limit_s: This holder's maximum borrowing time in seconds, or None if not reported.
+        is_local: Whether the seats come from a license file on this computer rather than a server.
+        is_trial: Whether that license is a trial.
     """
 
     id: str
@@ -121,8 +127,8 @@ class Grant(Value):
 class BorrowedSeat(Value):
     """Seats that this user has borrowed on this computer.
 
-    ``until`` is when they end. ``problem`` says why they cannot be used; empty if they can.
-    ``path`` is the file that keeps them.
+    ``until`` is when they expire. ``problem`` says why they cannot be used; empty if they can.
+    ``path`` is the file that stores them.
     """
 
     feature: str
@@ -134,7 +140,7 @@ class BorrowedSeat(Value):
 
 
 class LeaseState(Enum):
-    """The state of a lease, as far as its client can know."""
+    """The state of a lease, as seen by its client."""
 
     HELD = "held"
     SUSPECT = "suspect"  #: a renewal that was due is not confirmed yet; still valid
@@ -144,13 +150,19 @@ class LeaseState(Enum):
 
 
 class Probe(Value):
-    """One request to one node and how it ended: an entry of ``TriadUnavailable.probes``.
+    """A request to one node and its outcome, as listed in ``TriadUnavailable.probes``.
 
-    ``asked`` names the request. ``began_s`` counts from the start of the call, ``took_s`` from that
-    of the request. ``outcome`` is a term of the protocol page (``refused``, ``timed out``,
-    ``no-quorum`` ...), ``detail`` the text of the server or of the system. ``answered`` is True if
-    the node itself replied. In a long call one entry stands for ``times`` requests to one address
-    that ended alike: ``began_s`` is that of the first, ``took_s`` and ``detail`` are the longest's.
+    Attributes:
+        asked: The name of the request.
+        began_s: Seconds from the start of the call to the start of the request.
+        took_s: The duration of the request in seconds.
+        outcome: An outcome from the protocol reference, such as ``refused``, ``timed out`` or
+            ``no-quorum``.
+        detail: The message from the server or the operating system.
+        answered: Whether the node itself responded.
+        times: The number of requests in this entry. Long calls merge requests with the same address
+            and outcome, keeping ``began_s`` from the first and ``took_s`` and ``detail`` from the
+            slowest.
     """
 
     endpoint: Endpoint
@@ -164,16 +176,22 @@ class Probe(Value):
 
 
 class NodeStatus(Value):
-    """What a node reports of itself (``GET /v1/status``), or why it does not.
+    """A node's response to ``GET /v1/status``, or the reason that it is unreachable.
 
-    ``state`` is ``starting``, ``no_quorum``, ``electing``, ``standby``, ``master``, or
-    ``unreachable``: then ``outcome`` is why, a term of the protocol page, ``detail`` says more,
-    ``connected`` whether anything accepted a connection, and the rest is empty. The answer took
-    ``took_s``. ``server_time`` is the clock of the node, RFC 3339 in UTC. Intervals are in seconds.
-    ``configuration`` has a digest for each part that the three servers must have in common, such as
-    ``("licenses", "5f0c...")``. ``hears`` are the other nodes that recently answered this one; None
-    if it does not say. ``warnings`` has the kind and the text of what needs its administrator,
-    and ``advice`` what that person should improve some day.
+    For an unreachable node, ``outcome`` gives the reason (see the protocol reference), ``detail``
+    explains it, and ``connected`` says whether a connection was accepted. The other fields are then
+    empty. All intervals are in seconds.
+
+    Attributes:
+        state: ``starting``, ``no_quorum``, ``electing``, ``standby``, ``master`` or
+            ``unreachable``.
+        took_s: The response time.
+        server_time: The node's clock, in RFC 3339 format (UTC).
+        configuration: A digest of each part of the configuration that must match on all three
+            servers, such as ``("licenses", "5f0c...")``.
+        hears: The peers that recently responded to this node, or None if not reported.
+        warnings: The kind and message of each problem that needs an administrator's attention.
+        advice: Non-urgent recommendations for the administrator.
     """
 
     endpoint: Endpoint
@@ -200,7 +218,7 @@ class NodeStatus(Value):
 
     @property
     def reachable(self) -> bool:
-        """Whether the node answered; that does not mean that it serves."""
+        """Whether the node responded. A reachable node is not necessarily serving."""
         return self.state != "unreachable"
 
     @property
@@ -248,10 +266,11 @@ class FeatureUsage(Value):
     """One pool: ``total``, ``in_use`` and ``reserved`` count seats, ``queued`` counts requests.
 
     ``in_use`` includes the seats that are ``lingering``, but not those that are only reserved.
-    ``queue`` and ``reservations`` are empty if the server sends only their numbers. ``expires`` is
-    a date or ``permanent``; ``note`` says why a feature has no seats to count. ``orders``
-    names, for people, the license lines that share ``total``, if the server combines rival orders.
-    ``version`` is the highest; ``lower_versions`` are those of the other lines, the highest first.
+    ``queue`` and ``reservations`` are empty if the server sends only their counts. ``expires`` is a
+    date or ``permanent``; ``note`` says why a feature has no seats to count. ``orders`` is a
+    human-readable list of the license lines that share ``total``, if the server combines
+    overlapping orders. ``version`` is the highest licensed version, and ``lower_versions`` lists
+    the others in descending order.
     """
 
     feature: str
@@ -272,11 +291,14 @@ class FeatureUsage(Value):
 
 
 class Counters(Value):
-    """Counts of what a client has done.
+    """A client's activity counters.
 
-    ``checkouts`` counts granted leases, ``renewals`` the confirmed renewals of each lease,
-    ``failovers`` changes of master, ``spent_s`` the seconds that callers waited for checkouts and
-    returns, ``events_dropped`` events that listeners were too slow for.
+    Attributes:
+        checkouts: Leases granted.
+        renewals: Confirmed renewals, counted per lease.
+        failovers: Changes of master.
+        spent_s: Seconds that callers spent waiting for checkouts and check-ins.
+        events_dropped: Events dropped because listeners were too slow.
     """
 
     checkouts: int = 0

@@ -22,31 +22,31 @@ def _is_link_or_empty(given: object) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Product:
-    """A program as its users know it, for the license dialog and for its license keys.
+    """Product details for the license dialog and for license key activation.
 
     Attributes:
-        name: Shown in place of the name of the feature.
-        buy_url: What the Buy button opens, an ``https:`` or ``mailto:`` address. ``{computer_id}``
-            in it is replaced by the ID of the computer.
-        support: Whom to ask, such as an address for mail, a web page or a telephone number.
-        activate: ``activate(key, computer_id)`` returns the text of a license from the publisher's
-            shop, or raises ``ActivationRefused``. It runs on a worker thread.
-        remind_days: In this many last days of a trial or a local license, ``acquire`` reminds the
-            user once a day; 0 for never.
-        renews: Keep each key, and call ``activate`` with it again: once a day, and sooner after a
-            failure. ``acquire`` does that in the background, and ``renew_license`` on request.
-            Needs ``activate``.
-        deactivate: ``deactivate(key, computer_id)`` frees the place of this computer at the shop,
-            or raises ``ActivationRefused``. It runs on a worker thread. With it the key is kept,
-            and the license window offers "Deactivate".
-        icon: The path of a PNG file with the publisher's logo. One that cannot be read is left out,
-            with a warning.
-        renew_url: What the Renew button opens, by the rules of ``buy_url``; None for ``buy_url``.
-        offers_servers: Whether the windows offer to name a license server. A server that is set
-            serves in any case.
+        name: The display name, shown instead of the feature name.
+        buy_url: The ``https:`` or ``mailto:`` URL that the Buy button opens. ``{computer_id}`` is
+            replaced with the computer ID.
+        support: A support contact, such as an email address, web page or phone number.
+        activate: ``activate(key, computer_id)`` returns license text from the publisher's shop, or
+            raises ``ActivationRefused``. It runs on a worker thread.
+        remind_days: How many days before a trial or node-locked license expires ``acquire`` starts
+            showing a daily reminder. 0 disables reminders.
+        renews: Store each key and call ``activate`` with it daily, or sooner after a failure.
+            ``acquire`` does this in the background, and ``renew_license`` on demand. Requires
+            ``activate``.
+        deactivate: ``deactivate(key, computer_id)`` releases this computer's activation at the
+            shop, or raises ``ActivationRefused``. It runs on a worker thread. If set, the key is
+            stored and the license window offers "Deactivate".
+        icon: The path of a PNG logo. An unreadable file is skipped with a warning.
+        renew_url: The URL that the Renew button opens, in the same format as ``buy_url``. Defaults
+            to ``buy_url``.
+        offers_servers: Whether the dialog lets the user enter a license server. A server that is
+            already configured is used either way.
 
     Raises:
-        ConfigError: A member is invalid.
+        ConfigError: A field is invalid.
     """
 
     name: str = field(kw_only=False)

@@ -21,11 +21,11 @@ _installed: Translation | None = None
 
 
 def install_translation(translation: Translation | None) -> None:
-    """Translate the license dialog and ``error.user_message`` with this catalog from now on.
+    """Set the translation catalog for the license dialog and ``error.user_message``.
 
     Args:
         translation: The result of ``gettext.translation("palclient", ...)``, or any object with a
-            method ``gettext``. None restores the default: the catalog that gettext finds for the
+            ``gettext`` method. None restores the default: the catalog that gettext finds for the
             domain ``palclient`` and the language of the environment.
     """
     global _installed  # noqa: PLW0603 - a process has one language, as in gettext itself

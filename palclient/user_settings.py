@@ -48,24 +48,24 @@ _LINE_END = r"\r\n|\r|\n"
 def save_servername(
     value: str | ServerName, *, app: str | None = None, ini_names: Iterable[str] | None = None
 ) -> Path:
-    """Make ``value`` the SERVERNAME of this user. Blocks while it reads and writes files.
+    """Save ``value`` as this user's SERVERNAME. Blocks while it reads and writes files.
 
-    The user's INI file is created, or changed in one step and in no other byte. If it thereby hides
-    a file of the site, the other settings of that file stay in force. A file that a crash has
-    filled with NUL bytes is replaced; a copy is kept, with ``.damaged`` added to its name.
+    The user's INI file is created or updated atomically, leaving all other bytes unchanged. If it
+    overrides a site file, that file's other settings still apply. A file that a crash has filled
+    with NUL bytes is replaced; a copy is kept, with ``.damaged`` added to its name.
 
     Args:
         value: ``port@host``, or three of them separated by commas.
         app: The application whose configuration directory is used; default ``palclient``.
-        ini_names: The file names that the application searches for. A new file gets the last.
+        ini_names: The file names that the application searches for. A new file uses the last name.
 
     Returns:
         The path of the file.
 
     Raises:
         ServerNameError: The value is invalid.
-        ConfigError: A variable or a file beside the application outranks the user's file, or that
-            cannot be written. Nothing is changed.
+        ConfigError: An environment variable or a file next to the application overrides the user's
+            file, or the user's file cannot be written. Nothing is changed.
     """
     if not isinstance(value, str | ServerName):
         raise ConfigError(f'SERVERNAME must be a text such as "27000@lic1", got {quoted(value)}.')

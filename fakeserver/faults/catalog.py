@@ -80,7 +80,7 @@ class Method(Generic[P]):
 
 
 class FaultMethods:
-    """A method for each fault of a node. The fault is active when the method returns."""
+    """One method per node fault. The fault is active by the time the method returns."""
 
     timeout = Method(Timeout)
     latency = Method(Latency)

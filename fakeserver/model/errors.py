@@ -9,4 +9,4 @@ EXIT_REFUSED = 2
 
 
 class FakeTriadError(PalError):
-    """The fake triad could not do what was asked of it."""
+    """An operation on the fake triad failed."""

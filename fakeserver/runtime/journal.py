@@ -28,7 +28,7 @@ SILENCE_S = 3600
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One event: ``at_s`` by ``fakeserver.runtime.clock``, at the node of role ``node``."""
+    """An event on the node with role ``node``. ``at_s`` uses ``fakeserver.runtime.clock``."""
 
     at_s: float
     node: str
@@ -42,7 +42,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Journal:
-    """The entries of a whole triad, in order. ``str()`` returns one line for each."""
+    """A triad's journal entries, in order. ``str()`` gives one line per entry."""
 
     entries: tuple[Entry, ...]
 
@@ -53,7 +53,7 @@ class Journal:
         return len(self.entries)
 
     def named(self, name: str) -> tuple[Entry, ...]:
-        """Return the entries of this name, in order."""
+        """Return the entries with this name, in order."""
         return tuple(entry for entry in self.entries if entry.name == name)
 
     def __str__(self) -> str:

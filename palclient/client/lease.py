@@ -15,9 +15,9 @@ from palclient.runtime.threads import run
 
 
 class Lease(BaseLease):
-    """Checked-out seats. ``checkout`` creates this object.
+    """A lease on checked-out seats, as returned by ``checkout``.
 
-    Used in a ``with`` statement, the lease returns its seats when the block ends.
+    Use it as a context manager to release the seats when the block exits.
     """
 
     __slots__ = ()
@@ -38,41 +38,42 @@ class Lease(BaseLease):
         return not self.valid
 
     def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
-        """Read the license files and the configuration again, and take the best source of seats.
+        """Reload the settings and license files, and switch to the best license source.
 
-        The lease may be valid or lost. Blocks as ``checkout`` does; ``timeout`` defaults to that of
-        the lease's checkout. If no source gives seats, this raises what ``checkout`` raises, and
-        the lease keeps the source that it has. Raises LeaseLost if the lease was returned.
+        Works on both valid and lost leases. Blocks like ``checkout``, and ``timeout`` defaults to
+        the original checkout's. If no source can provide seats, this raises the same errors as
+        ``checkout`` and the lease keeps its current source. Raises LeaseLost after check-in.
         """
         session, flow = self._begin_refresh(timeout, wait)
         run(flow, session.transport, session.runs)
 
     def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
-        """Turn this lease's seats into a loan for ``for_s`` seconds, or extend its present loan.
+        """Borrow this lease's seats for ``for_s`` seconds, or extend the borrowing period.
 
-        The lease stays valid, and a later ``checkin`` does not end the loan.
+        The lease stays valid, and the seats remain borrowed after ``checkin``.
 
-        Sometimes the server cannot lend the lease's own seats. It then lends additional seats, and
-        the lease keeps its ordinary ones. This happens with servers older than 0.3.0, and can
-        happen if other checkouts share the lease's seats under DUP_GROUP.
+        If the server cannot lend the lease's own seats, it lends additional seats, and the lease
+        keeps its ordinary ones. This happens with servers older than 0.3.0, and can happen if other
+        checkouts share the lease's seats under DUP_GROUP.
 
-        Blocks for at most ``timeout`` seconds. Raises what ``Client.borrow`` raises, and LeaseLost.
+        Blocks for at most ``timeout`` seconds. Raises LeaseLost, or the same errors as
+        ``Client.borrow``.
         """
         return run(self._borrow_flow(for_s, timeout), self._session.transport, self._session.runs)
 
     def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """End the loan that this lease uses, and go on with its seats as an ordinary lease.
+        """Stop borrowing, and keep the seats as a regular lease.
 
-        Blocks for at most ``timeout`` seconds. Raises what ``Client.return_borrowed`` raises, and
-        LeaseLost. A request that was sent and not answered is repeated in the background.
+        Blocks for at most ``timeout`` seconds. Raises LeaseLost, or the same errors as
+        ``Client.return_borrowed``. A request that gets no response is retried in the background.
         """
         run(self._return_borrowed_flow(timeout), self._session.transport, self._session.runs)
 
     def checkin(self, *, wait: bool = True) -> None:
-        """Return the seats. Calling this twice is harmless.
+        """Release the seats. Safe to call more than once.
 
-        Blocks for at most 2 s. If no master has confirmed the return by then, a background thread
-        keeps trying. With ``wait=False``, the background thread sends the return, and this method
+        Blocks for at most 2 s. If no master has confirmed the check-in by then, a background thread
+        keeps trying. With ``wait=False``, the background thread sends the request, and this method
         does not block.
 
         Safe in finalizers and signal handlers. If one has interrupted palclient itself, the call

@@ -57,12 +57,12 @@ class BaseLease:
 
     @property
     def id(self) -> str:
-        """The id of the checkout, a UUID that no failover changes."""
+        """The checkout's UUID, which stays the same across failovers."""
         return self._record.id
 
     @property
     def grant(self) -> Grant:
-        """The latest grant of the master; ``grant.seq`` is the fencing token."""
+        """The most recent grant from the master. ``grant.seq`` is the fencing token."""
         return self._record.grant
 
     @property
@@ -82,7 +82,7 @@ class BaseLease:
 
     @property
     def valid(self) -> bool:
-        """Whether the seats are held now; False once the ttl has passed without a renewal."""
+        """Whether the seats are currently held. False once the TTL elapses without a renewal."""
         if self._session.is_foreign:
             return False
         record, now = self._record, monotonic()
@@ -124,23 +124,23 @@ class BaseLease:
 
     @property
     def is_local(self) -> bool:
-        """Whether the seats are from a local license or trial, so that no server knows of them."""
+        """Whether the seats come from a node-locked license or trial rather than a server."""
         return self._record.grant.is_local
 
     @property
     def is_trial(self) -> bool:
-        """Whether the lease runs on a trial. If so, `license_expires` is the trial's last day."""
+        """Whether the lease uses a trial. If so, `license_expires` is the trial's last day."""
         return self._record.grant.is_trial
 
     @property
     def borrowed_until(self) -> datetime | None:
-        """When the loan of this lease's seats ends; None if the seats are not borrowed."""
+        """When the borrowed seats expire, or None if the seats are not borrowed."""
         until = self._record.grant.borrowed_until
         return datetime.fromisoformat(until) if until else None
 
     @property
     def borrow_limit_s(self) -> float | None:
-        """The longest time for which these seats may be borrowed, in seconds.
+        """The maximum borrowing time for these seats, in seconds.
 
         The server reported this limit when it granted the seats. It is 0 if the seats cannot be
         borrowed, and None if the server is older than 0.4.0, which reports no limit.
@@ -149,7 +149,7 @@ class BaseLease:
 
     @property
     def license_expires(self) -> date | None:
-        """The last valid day of the license, as it was at the grant; None if it is permanent.
+        """The license's last valid day at the time of the grant, or None if it is perpetual.
 
         If the client has ``publisher_keys``, this date and `vendor_string` are taken from a license
         line that the publisher has signed.
@@ -159,7 +159,7 @@ class BaseLease:
 
     @property
     def vendor_string(self) -> str:
-        """The VENDOR_STRING of the license line of the seats; empty if it has none."""
+        """The license line's VENDOR_STRING, or an empty string."""
         return self._record.grant.vendor_string
 
     def expires_in(self) -> float:
@@ -168,7 +168,7 @@ class BaseLease:
         return self._record.valid_until - now if self.valid else 0.0
 
     def ensure_held(self) -> None:
-        """Raise LeaseLost unless the seats are held now. Sends no request.
+        """Raise LeaseLost unless the seats are currently held. Sends no request.
 
         In a forked child that has inherited the lease, the error is LeaseForked.
         """
@@ -219,11 +219,11 @@ class BaseLease:
         return "" if self.is_trial and answer is Answer.SILENT else "license-ended"
 
     def touch(self) -> None:
-        """Note that the user is active. Call it from any thread, as often as on each key press.
+        """Record user activity. Thread-safe, and cheap enough to call on every key press.
 
-        If the options file sets a TIMEOUT, and the last touch is longer ago than that, the lease
-        gives its seats back and reports the event ``Lost``. The next touch claims them again,
-        unless ``reacquire`` is ``"never"``. A lease that has never been touched is never idle.
+        If the options file sets a TIMEOUT and no activity is recorded for that long, the lease
+        releases its seats and emits ``Lost``. The next touch reclaims them, unless ``reacquire`` is
+        ``"never"``. A lease that has never been touched never becomes idle.
         """
         record = self._record
         is_first, record.touched_at = record.touched_at == inf, monotonic()
@@ -233,10 +233,10 @@ class BaseLease:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Keep the lease from becoming idle while a ``with`` block runs, as for a long computation.
+        """Keep the lease from becoming idle during a ``with`` block, such as a long computation.
 
-        The start and the end of the block each count as a `touch`. Any thread may use this, and
-        blocks may nest.
+        Entering and leaving the block each count as a `touch`. This is thread-safe, and blocks can
+        be nested.
 
         Renewals still need the GIL. A native call that holds it for more than about 60% of the TTL
         can lose the lease, even in this block. Run such calls in a child process, or use a longer

@@ -39,16 +39,15 @@ RandomSource = Callable[[], float]
 
 
 class RetryPolicy(Value):
-    """How a client repeats a request that a node did not answer.
+    """How a client retries a request when a node does not respond.
 
     Args:
-        wait: A tenacity wait strategy or function that gives the delay before a node is asked
-            again; jitter is added to it. With None, the delay doubles from ``probe_s`` up to
-            ``longest_s``.
-        probe_s: The shortest delay between two attempts at one node, in seconds.
-        stagger_s: How long to wait for a node's answer before also asking the next node, in
+        wait: A tenacity wait strategy or function that gives the delay before retrying a node.
+            Jitter is added. With None, the delay doubles from ``probe_s`` up to ``longest_s``.
+        probe_s: The minimum delay between attempts on the same node, in seconds.
+        stagger_s: How long to wait for a node's response before also trying the next node, in
             seconds.
-        longest_s: The longest delay between two attempts at one node if ``wait`` is None, in
+        longest_s: The maximum delay between attempts on the same node if ``wait`` is None, in
             seconds.
     """
 
@@ -79,7 +78,7 @@ class RetryPolicy(Value):
         *,
         elapsed_s: float = 0.0,
     ) -> float:
-        """Return the seconds to wait before asking a node that has failed ``failures`` times.
+        """Return the seconds to wait before retrying a node that has failed ``failures`` times.
 
         ``random`` is a function like ``random.random``, which supplies the jitter. It is required,
         but may also be passed under its older name ``luck``. ``elapsed_s`` is the time since the
@@ -98,10 +97,10 @@ class RetryPolicy(Value):
         return max(self.probe_s, base_s) * (1 + JITTER * random())
 
     def within(self, ttl_s: float) -> RetryPolicy:
-        """Return the retry policy for renewing leases whose ttl is ``ttl_s`` seconds.
+        """Return the retry policy for renewing leases with a TTL of ``ttl_s`` seconds.
 
-        The delay between attempts is constant, and at most a 24th of the ttl. After a failover, the
-        renewal thus finds the new master before the leases end.
+        The delay between attempts is constant, and at most 1/24 of the TTL, so that after a
+        failover the client finds the new master before its leases expire.
         """
         probe_s = max(LEAST_PROBE_S, min(self.probe_s, ttl_s / 24))
         return RetryPolicy(
@@ -111,7 +110,7 @@ class RetryPolicy(Value):
     def relaxed(self) -> RetryPolicy:
         """Return the policy for background requests, which gives a busy master more time.
 
-        The client waits at least ``probe_s`` seconds for the master before it also asks other
+        The client waits at least ``probe_s`` seconds for the master before it also tries other
         nodes.
         """
         return replace(self, stagger_s=max(self.stagger_s, self.probe_s))

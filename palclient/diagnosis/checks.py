@@ -35,12 +35,12 @@ class Check(Value):
     """The result of one check.
 
     Attributes:
-        code: stable, such as ``PAL-D04``.
-        name: a word or two.
-        verdict: ok, warning, failure or skipped.
-        reason: what is wrong, as a stable name; empty if nothing is.
-        found: what was found, in words; a line for each finding.
-        advice: what to do; empty if nothing is wrong.
+        code: A stable identifier, such as ``PAL-D04``.
+        name: A short display name.
+        verdict: One of ok, warning, failure or skipped.
+        reason: A stable identifier for the problem, or empty if there is none.
+        found: Human-readable findings, one per line.
+        advice: How to fix the problem, or empty if there is none.
     """
 
     code: str

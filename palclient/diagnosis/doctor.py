@@ -21,9 +21,10 @@ LONGEST_S = 3600.0
 
 
 class Diagnosis(Value):
-    """The results of all checks, in the order of their codes.
+    """The results of all checks, ordered by code.
 
-    ``str()`` is a text for a support form. ``facts`` is what the checks judged.
+    ``str()`` gives a report suitable for a support request. ``facts`` holds the data that the
+    checks evaluated.
     """
 
     checks: tuple[Check, ...]
@@ -52,7 +53,7 @@ class Diagnosis(Value):
         return "No failure." if not warnings else f"No failure, warnings: {warnings}."
 
     def as_json(self) -> dict[str, object]:
-        """Return the results as members of a JSON document."""
+        """Return the results as a JSON-serializable dictionary."""
         first = self.first_failure
         return {
             "conclusion": self.conclusion,
@@ -61,7 +62,7 @@ class Diagnosis(Value):
         }
 
     def save(self, path: str | os.PathLike[str], *, redact: bool = False) -> None:
-        """Write a ZIP file for a support request; see ``palclient.diagnosis.bundle``.
+        """Write a support bundle as a ZIP file; see ``palclient.diagnosis.bundle``.
 
         Raises ConfigError if the file cannot be written.
         """
@@ -94,28 +95,28 @@ def doctor(
     timeout: float = 5.0,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Check the configuration, the servers and a checkout. Blocks for at most ``timeout``.
+    """Diagnose the configuration, servers and checkout. Blocks for at most ``timeout`` seconds.
 
-    The servers are found as ``checkout`` and ``Client`` find them. One seat is taken and returned
-    at once.
+    Servers are located the same way as for ``checkout`` and ``Client``. One seat is checked out and
+    immediately released.
 
     Args:
-        servers: SERVERNAME; overrides all other places.
+        servers: SERVERNAME; overrides all other sources.
         ini: The path of an INI file that sets SERVERNAME.
         app: The application whose configuration directories are searched.
         ini_names: The file names to search for.
-        feature: The feature to check out; default the one with most free seats.
+        feature: The feature to check out. Defaults to the one with the most free seats.
         license_file: The path of the servers' license file, to compare it with SERVERNAME.
-        lmstat: The path of a file with the output of ``lmutil lmstat -a``, for FLEXnet servers.
-            Without it ``lmutil`` is run if it is on the PATH.
+        lmstat: The path of a file with the output of ``lmutil lmstat -a``, for FLEXnet servers. By
+            default, ``lmutil`` is run if it is on the PATH.
         publisher_keys: As for ``Client``.
         access_key: As for ``Client``.
-        timeout: Seconds for everything. What is not known then is skipped.
-        on_progress: Called on this thread with the number of steps that are done, and of all.
+        timeout: The total timeout in seconds. Unfinished checks are skipped.
+        on_progress: Called on this thread with the completed and total step counts.
 
     Raises:
-        ConfigError: An argument other than SERVERNAME is wrong, or a file that it names cannot be
-            read. A wrong SERVERNAME is a result.
+        ConfigError: An argument other than SERVERNAME is invalid, or a file that it names cannot be
+            read. An invalid SERVERNAME is reported as a failed check instead.
     """
     options = DoctorOptions(
         servers=servers,

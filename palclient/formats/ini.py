@@ -77,10 +77,11 @@ class IniWarning(Value):
 
 
 class IniDocument(Value):
-    """The content of an INI file, and the path and the mtime of the file, or None.
+    """The contents of an INI file, with its path and modification time if available.
 
     ``encoding`` is ``8-bit`` (an unknown code page), or ``utf-8``, ``utf-16-le``, ``utf-16-be`` if
-    the file has a BOM. ``text`` is ``raw`` without it, one character per byte unless it is UTF-16.
+    the file has a BOM. ``text`` is ``raw`` without the BOM, decoded as one character per byte
+    unless it is UTF-16.
     """
 
     raw: bytes = field(repr=False)
@@ -90,19 +91,19 @@ class IniDocument(Value):
     text: str = field(repr=False, compare=False)
 
     def entries(self, key: str = KEY) -> tuple[IniEntry, ...]:
-        """Return all lines that set ``key``, in file order, also those that Windows ignores."""
+        """Return all lines that set ``key``, in file order, including those that Windows ignores."""
         found = tuple(_scan_entries(self, key))
         return _mark_bom_duplicate(found) if found and found[0].after_bom else found
 
     def find(self, key: str = KEY, *, section: str | None = None) -> IniEntry | None:
-        """Return the entry of ``key`` in force, of ``section`` or of the first with one."""
+        """Return the effective entry for ``key`` in ``section``, or the first section with one."""
         return next(self._find_in_force(key, section), None)
 
     def servername_entry(self, *, section: str | None = None) -> IniEntry:
-        """Return the SERVERNAME entry in force, of ``section`` or of the whole file.
+        """Return the effective SERVERNAME entry in ``section``, or in the whole file.
 
         Raises:
-            IniError: There is none, or sections of different names have different values.
+            IniError: There is none, or differently named sections have conflicting values.
         """
         entries = self._find_in_force(KEY, section)
         first = next(entries, None)
@@ -123,7 +124,7 @@ class IniDocument(Value):
         """Find and parse SERVERNAME.
 
         Raises:
-            IniError: As `servername_entry`.
+            IniError: See `servername_entry`.
             ServerNameError: The value is invalid.
         """
         entry = self.servername_entry(section=section)
@@ -142,7 +143,7 @@ class IniDocument(Value):
         """Return the file's bytes with ``text`` as the value of ``entry``.
 
         Raises:
-            IniError: ``entry`` is from another document, or ``text`` would not be read back.
+            IniError: ``entry`` is from another document, or ``text`` would not read back unchanged.
         """
         if entry not in self.entries(entry.key):
             message = f"{self._name}: the entry of line {entry.line} is from another file."
@@ -159,11 +160,11 @@ class IniDocument(Value):
         return text.encode(_ENCODINGS[self.encoding][1])
 
     def readable(self, part: str) -> str:
-        """Return a part of ``text`` as an editor shows it."""
+        """Return part of ``text`` as an editor would display it."""
         return _decode(self.encoding, part)
 
     def locate(self, at: int) -> tuple[int, int]:
-        """Return the line (from 1) and the offset in ``raw`` of the character ``text[at]``."""
+        """Return the 1-based line and the offset in ``raw`` of the character ``text[at]``."""
         return _Cursor(self).move_to(at)
 
     @property

@@ -37,20 +37,20 @@ def parse_servername(
 ) -> ServerName:
     """Parse a SERVERNAME value: one server, or a triad as primary, secondary, tertiary.
 
-    Blanks around commas and one pair of quotes around the value are ignored. ``str()`` of the
+    Spaces around commas and one pair of quotes around the value are ignored. ``str()`` of the
     result is the canonical text. Does not block.
 
     Args:
         text: The value, without ``SERVERNAME=``.
         source: Where the text comes from, for ``ServerName.source`` and for errors.
         path: The file that contains the text; replaces ``source``.
-        line: The line of the text in that file, from 1.
-        column: The column of its first character, from 1.
+        line: The 1-based line number in that file.
+        column: The 1-based column of the first character.
 
     Raises:
-        ServerNameError: The value breaks the grammar. ``position`` (from 0, in ``text``),
-            ``path``, ``line`` and ``column`` locate the character, ``suggestion`` is the corrected
-            value if it is evident.
+        ServerNameError: The value is malformed. ``position`` (0-based, in ``text``), ``path``,
+            ``line`` and ``column`` locate the error. ``suggestion`` is the corrected value if the
+            fix is obvious.
 
     >>> parse_servername("27000@lic1, @lic2, lic3").secondary
     Endpoint(host='lic2', port=None)

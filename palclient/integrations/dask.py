@@ -1,6 +1,6 @@
-"""Seats for Dask: one for each worker, or a budget that all workers of a job share.
+"""Dask integration: one seat per worker, or a seat budget shared by a job's workers.
 
-``docs/howto/clusters.md`` has examples, and says what stays taken when workers are killed.
+See ``docs/howto/clusters.md`` for examples, and for what happens to the seats of killed workers.
 """
 
 from __future__ import annotations
@@ -36,28 +36,29 @@ NOT_BEGUN = ("ready", "constrained")
 
 
 class SeatPlugin(WorkerPlugin):
-    """Give each worker process a seat, and no tasks while it has none.
+    """Check out a seat for each worker process, and pause workers that have none.
 
-    Register it with ``client.register_plugin(SeatPlugin("RISK_IND80"))``. That call raises what
-    ``checkout`` raises. If all seats are taken, the worker queues for one, also for that of its
-    killed predecessor, and other workers do its tasks; clients get a warning. Tasks that call
-    ``palclient.seat`` with the same feature, version, count and servers use the same seat.
+    Register it with ``client.register_plugin(SeatPlugin("RISK_IND80"))``. That call raises the same
+    errors as ``checkout``. If all seats are in use, even by a killed predecessor, the worker queues
+    for one. Other workers run its tasks in the meantime, and Dask clients get a warning. Tasks that
+    call ``palclient.seat`` with the same feature, version, count and servers use the same seat.
 
     Args:
         feature: The name in the FEATURE line of the license file.
-        version: The lowest acceptable version of the feature.
+        version: The minimum version of the feature.
         count: The number of seats for each worker.
-        servers: SERVERNAME; without it and ``ini``, the default places of the worker's machine.
+        servers: SERVERNAME. If neither this nor ``ini`` is given, the default locations on the
+            worker's machine are searched.
         ini: The path of an INI file on the worker's machine.
-        app: The product whose configuration directories are searched there.
+        app: The application whose configuration directories are searched there.
         ini_names: The file names to search for.
-        timeout: Seconds without a reply from a serving master after which clients are warned.
+        timeout: Seconds to wait for the master before warning Dask clients.
         publisher_keys: As for ``checkout``.
-        ttl: Seconds that the seat of a killed worker stays taken, if the license servers allow it:
-            Dask kills workers without a warning.
-        access_key: As for ``checkout``; by default that of the worker's machine.
+        ttl: Seconds until a killed worker's seat is released, within the servers' limits. Dask
+            kills workers without notice.
+        access_key: As for ``checkout``; defaults to the key configured on the worker's machine.
         license_file: As for ``checkout``; a path on the worker's machine.
-        trial_file: The same.
+        trial_file: As for ``checkout``; a path on the worker's machine.
     """
 
     def __init__(
@@ -97,17 +98,17 @@ class SeatPlugin(WorkerPlugin):
         self._seat: WorkerSeat | None = None
 
     async def setup(self, worker: Worker) -> None:
-        """Close the worker for tasks, and wait until it has a seat, or a place in the queue."""
+        """Pause the worker, and wait until it has a seat or is queued for one."""
         self._seat = WorkerSeat(worker, self._arguments)
         await self._seat.begin()
 
     def teardown(self, worker: Worker) -> None:  # noqa: ARG002 - as in WorkerPlugin
-        """Return the seat."""
+        """Release the seat."""
         if self._seat is not None:
             self._seat.end()
 
     def transition(self, key: Any, start: str, finish: str, **_: Any) -> None:  # noqa: ARG002
-        """Pass on a task that the scheduler sent before it knew that the worker has no seat."""
+        """Reschedule a task that arrived before the scheduler knew that the worker had no seat."""
         if finish in NOT_BEGUN and self._seat is not None:
             self._seat.pass_on(key)
 

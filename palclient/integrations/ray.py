@@ -1,6 +1,6 @@
-"""Seats for Ray: a budget that all tasks of a job share, and an end of actors that returns seats.
+"""Ray integration: a seat budget shared by a job's tasks, and clean actor shutdown.
 
-``docs/howto/clusters.md`` has examples, and says what stays taken when processes are killed.
+See ``docs/howto/clusters.md`` for examples, and for what happens to the seats of killed processes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ UNAVAILABLE_S = 10.0
 
 
 class SeatBudget:
-    """Seats that one actor holds, and that the tasks and actors of a Ray job borrow.
+    """A pool of seats held by one actor and shared by a Ray job's tasks and actors.
 
     Use it as a context manager around the job, and pass it to the tasks::
 
@@ -49,21 +49,21 @@ class SeatBudget:
         with SeatBudget("RISK_IND80", 20) as budget:
             ray.get([price.remote(portfolio, budget) for portfolio in portfolios])
 
-    The job begins with the seats that are free, and gets the others as they are returned. If a task
-    loses its seat, because it was paused or the license servers have taken it back, the end of the
-    ``with`` block raises ``LeaseLost``.
+    The job starts with the available seats and acquires the rest as they become free. If a task
+    loses its seat because it was paused or the servers revoked it, leaving the ``with`` block
+    raises ``LeaseLost``.
 
     Args:
         feature: The name in the FEATURE line of the license file.
-        seats: The highest number of seats, from 1.
-        wait: Seconds to wait for the first seat while all are taken; None means no limit.
-        loan_s: Seconds after which the seat of a killed or paused task is lent again.
+        seats: The maximum number of seats, at least 1.
+        wait: Seconds to wait for the first seat if all are in use; None means no limit.
+        loan_s: Seconds until a killed or paused task's seat is reassigned.
         arguments: As for ``checkout``: ``version``, ``servers``, ``ini``, ``timeout``,
             ``publisher_keys``, ``access_key``, ``license_file``, ``trial_file`` and ``ttl`` (30 s
             by default).
 
     Raises:
-        PalError: What ``checkout`` raises, if there is no first seat.
+        PalError: The first seat could not be checked out. See ``checkout``.
     """
 
     def __init__(
@@ -94,10 +94,10 @@ class SeatBudget:
 
     @contextmanager
     def seat(self) -> Iterator[Loan]:
-        """Borrow a seat for a ``with`` block. Blocks until one is free.
+        """Hold a seat for the duration of a ``with`` block. Blocks until one is free.
 
         Raises ``LeaseLost`` at the end of the block if the seat was lost in the meantime. A long
-        task can call ``loan.ensure_held()`` before.
+        task can call ``loan.ensure_held()`` to check earlier.
         """
         number, loan = self._borrow()
         done = threading.Event()
@@ -112,7 +112,7 @@ class SeatBudget:
             self._lender.give_back.remote(number)
 
     def close(self) -> None:
-        """Return the seats. Tasks that ask for one afterwards fail with ``LeaseLost``."""
+        """Release the seats. Tasks that request one afterwards fail with ``LeaseLost``."""
         # ray.kill gives the actor no time for it.
         with suppress(RayActorError):
             _call(self._lender.end)
@@ -237,12 +237,12 @@ class LenderActor:
 
 
 def kill(actor: Any, *, timeout: float = 10.0) -> None:
-    """End an actor as ``ray.kill`` does, but let it return its seats first.
+    """Terminate an actor like ``ray.kill``, but let it release its seats first.
 
     Args:
-        actor: The handle of the actor.
-        timeout: Seconds to wait for the calls that it still has to finish. An actor that takes
-            longer is killed, and its seats stay taken until their ttl ends.
+        actor: The actor handle.
+        timeout: Seconds to block while pending calls finish. After that, the actor is killed and
+            its seats stay checked out until their TTL expires.
     """
     until = monotonic() + timeout
     try:

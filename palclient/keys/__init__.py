@@ -1,14 +1,14 @@
-"""License keys: activate a key at the publisher's shop, keep it, renew it and deactivate it.
+"""License keys: activation, storage, renewal and deactivation.
 
-A user types a key once. The shop answers with a local license, whose lines go into
-``license_file``. For a subscription these lines end, so the key is kept and sent again. Nothing
-here needs a window: the license dialog is one caller, and ``functions.py`` is the other.
+The user enters a key once, and the publisher's shop responds with a node-locked license, which is
+added to ``license_file``. Subscription licenses expire, so their keys are stored and sent again.
+This package has no GUI; both the license dialog and ``functions.py`` call it.
 
-All programs of a user share the kept keys. A program counts a call in that file, under a lock,
-before it makes the call, so two programs never make the same call. No lock is held during a call,
-since the shop may take any time. An answer is therefore installed only if its key is still kept:
-the user may have deactivated the key meanwhile. While the file cannot be written, each process
-counts its calls in memory instead, and makes them only from a license's last day on.
+A user's applications share one key file. Each call is recorded there under a lock before it is
+made, so that two processes never make the same call. The shop may be slow, so the lock is released
+during the call. The user could deactivate the key in that time, so a response is installed only if
+its key is still stored. While the file cannot be written, each process counts its calls in memory
+instead, and makes them only from a license's last day on.
 
     functions.py   ``activate_license`` and ``renew_license``, for programs without our windows
     renewer.py     the thread that renews while a lease of ``acquire`` lives, and updates the lease

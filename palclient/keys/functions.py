@@ -33,23 +33,24 @@ def activate_license(
     license_file: str | os.PathLike[str],
     publisher_keys: Collection[str],
 ) -> None:
-    """Get the license of a key from the publisher's shop, and add it to ``license_file``.
+    """Activate a key with the publisher's shop, and add its license to ``license_file``.
 
-    This is what the license dialog does with a typed key. If the product has ``renews=True`` or
-    ``deactivate``, the key is kept. Blocks for up to 60 s; a later answer is still installed.
-    Damaged lines give a ``RuntimeWarning``, as with ``install_license``.
+    This is equivalent to entering the key in the license dialog. If the product has ``renews=True``
+    or ``deactivate``, the key is stored. Blocks for up to 60 s; a late response is still installed.
+    Damaged lines trigger a ``RuntimeWarning``, as with ``install_license``.
 
     Args:
-        key: As the user has typed or pasted it.
-        product: Its ``activate`` calls the shop, on a worker thread.
+        key: The license key, as typed or pasted by the user.
+        product: The product, whose ``activate`` function is called on a worker thread.
         license_file: As for ``checkout``.
         publisher_keys: As for ``checkout``.
 
     Raises:
-        ActivationRefused: The shop has refused the key, or the key is empty.
-        LocalLicenseRefused: The shop's answer is no license for this computer.
+        ActivationRefused: The shop rejected the key, or the key is empty.
+        LocalLicenseRefused: The shop's response is not a valid license for this computer.
         ConfigError: An argument is invalid, or the file cannot be written.
-        PalError: The shop could not be reached. Each error's ``user_message`` is for the user.
+        PalError: The shop could not be reached. Each error's ``user_message`` is suitable for end
+            users.
     """
     keyring = _open_keyring(product, license_file, publisher_keys)
     if product.activate is None:
@@ -74,18 +75,19 @@ def activate_license(
 def renew_license(
     *, product: Product, license_file: str | os.PathLike[str], publisher_keys: Collection[str]
 ) -> bool:
-    """Call the shop with each kept key of the product that is due; return whether the file changed.
+    """Renew the product's stored keys that are due, and return whether the license file changed.
 
-    Call it at the start, and then about once a minute. If no key is due, it only reads files.
-    Otherwise it blocks for up to 60 s for each key. A failure or a refusal of the shop is logged
-    and kept with the key, and is not raised. A running lease takes up the new license at
-    ``lease.refresh()``, or when its present license ends.
+    Call it at startup, and then about once a minute. If no key is due, it only reads files.
+    Otherwise it blocks for up to 60 s per key. Failures and rejections are logged and stored with
+    the key rather than raised. An active lease picks up the new license at ``lease.refresh()``, or
+    when its current license expires.
 
     Without a valid license, this also waits for another process's renewal, within the same limit.
     If the renewal fails, the error of the next ``checkout`` says why.
 
     Args:
-        product: With the name that it had at the activation. Without ``renews=True`` no key is due.
+        product: The product, with the same name as at activation. Keys are only renewed if it has
+            ``renews=True``.
         license_file: As for ``checkout``.
         publisher_keys: As for ``checkout``.
 

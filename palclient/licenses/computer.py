@@ -11,12 +11,12 @@ from palclient.platforms.smbios import is_unique, was_unique
 
 
 def computer_id() -> str:
-    """Return the ID that a local license for this computer names: twelve hexadecimal digits.
+    """Return this computer's ID for node-locked licenses, as twelve hexadecimal digits.
 
-    The ID stays the same with or without a dock, Wi-Fi or a VPN, and is the same for all users. It
-    is a digest of the firmware's UUID on Windows and macOS, or else of the system's machine id. If
-    neither exists, it is the address of a network adapter. Without an adapter it is a digest of the
-    host name. Blocks for some milliseconds.
+    The ID is unaffected by docks, Wi-Fi and VPNs, and is the same for all users. It is a digest of
+    the firmware's UUID on Windows and macOS, or else of the system's machine ID. If neither exists,
+    it is the address of a network adapter. Without an adapter it is a digest of the host name.
+    Blocks for a few milliseconds.
     """
     return next(_list_ids(is_unique))
 

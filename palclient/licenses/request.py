@@ -29,13 +29,13 @@ _match_ids = re.compile(r"[A-Za-z0-9_.:*#= -]*[A-Za-z0-9*]").fullmatch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Server:
-    """A license server, as its SERVER line names it. An invalid field raises ConfigError.
+    """A license server, as described by its SERVER line. An invalid field raises ConfigError.
 
     Attributes:
-        name: The host name or address by which clients reach it.
+        name: The host name or address that clients connect to.
         hostid: The host ID of its machine. The constructor also accepts ``ANY`` or several host
-            IDs, which license other machines too. So read a customer's data with `from_request`,
-            which refuses them.
+            IDs, which license other machines too. Use `from_request` for customer-supplied data,
+            because it rejects these values.
         port: Its port; None for the first free port of 27000 to 27009.
         key: Its public key in 64 hexadecimal digits. Applications with ``publisher_keys`` accept
             only servers that have a key.
@@ -58,12 +58,13 @@ class Server:
 
     @classmethod
     def from_request(cls, source: Source) -> Server:
-        """Return the server that a license request names, given the file's path or its bytes.
+        """Create a server from a license request file, given as a path or as bytes.
 
         ``palserver init`` writes that file.
 
         Raises:
-            ConfigError: The file cannot be read, is no license request, or names several machines.
+            ConfigError: The file cannot be read, is not a license request, or lists several
+                machines.
         """
         path = None if isinstance(source, bytes) else str(source)
         members = _read_members(source, path)

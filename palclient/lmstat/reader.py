@@ -71,16 +71,16 @@ class LmstatReport(_Pair):
 
 
 def read_lmstat(source: Source) -> LmstatReport:
-    r"""Read the output of ``lmutil lmstat -a``, of a triad or of a single server. Blocks.
+    r"""Parse ``lmutil lmstat -a`` output for a triad or single server. Blocks while it reads.
 
     The ``detail`` of a server that is down says why. Start times are local times of the machine
-    where ``lmstat`` ran. Of several reports about the same servers, the last one counts.
+    where ``lmstat`` ran. If there are several reports for the same servers, the last is used.
 
     Args:
         source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).
 
     Raises:
-        ConfigError: The file cannot be read, is larger than 64 MiB, or has no output of ``lmstat``.
+        ConfigError: The file cannot be read, is larger than 64 MiB, or has no ``lmstat`` output.
 
     >>> status, usage = read_lmstat(
     ...     b"License server status: 27000@lic1\nlic1: license server UP (MASTER) v11.19.0\n"

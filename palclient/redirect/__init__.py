@@ -5,8 +5,8 @@
     report = plan.apply()
     undo_redirect(report.journal)
 
-Belongs here: finding files, replacing them atomically, the undo journal.
-Does not: how an INI file is read (`formats.ini`), what a person sees (`cli`).
+This package finds files, replaces them atomically and keeps the undo journal. INI parsing is in
+`formats.ini`, and console output is in `cli`.
 """
 
 from palclient.redirect.plan import RedirectPlan, plan_redirect, plan_undo, undo_redirect

@@ -52,28 +52,28 @@ def plan_redirect(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what to change in which files. Writes nothing, and blocks for reading them.
+    """Plan a redirect without writing anything. Blocks while it reads the files.
 
     Args:
-        paths: files, folders (all ``*.ini`` below them) and patterns (``*``, ``?``, ``[...]``, and
-            ``**`` for folders at any depth). A folder search skips the files of other programs,
-            such as ``odbc.ini``, unless ``only_from`` or ``from_host`` selects them.
+        paths: files, directories (searched recursively for ``*.ini``) and patterns (``*``, ``?``,
+            ``[...]``, and ``**`` for any depth). A directory search skips other applications'
+            files, such as ``odbc.ini``, unless ``only_from`` or ``from_host`` selects them.
         to: the SERVERNAME to write, ``27000@lic1,27000@lic2,27000@lic3`` or one server.
-        port: instead of ``to``: the new port (1 to 65535) for the hosts that each file names.
-        only_from: skip files whose SERVERNAME is none of these texts; it need not be valid.
-        from_host: skip files that name none of these hosts, with or without their domain; they may
-            be patterns (``lic*``). With ``only_from``, either may match.
-        add: the section in which files without SERVERNAME get one; missing files are created.
+        port: a new port (1 to 65535) for each file's existing hosts, instead of ``to``.
+        only_from: change only files whose SERVERNAME is one of these strings, valid or not.
+        from_host: change only files that list one of these hosts, with or without their domain;
+            they may be patterns (``lic*``). With ``only_from``, either may match.
+        add: the section to add SERVERNAME to if a file has none. Missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
-        allow_group_change: change files of this user even if their group cannot be kept.
-        preserve_mtime: keep the time of the last modification of each file.
-        jobs: how many files are read at the same time, 1 to 64; None means 64.
-        path_timeout: seconds after which a file or folder that does not answer is given up.
-        on_progress: called on this thread with the number of paths that are done and of all.
+        allow_group_change: change files owned by this user even if their group cannot be kept.
+        preserve_mtime: preserve each file's modification time.
+        jobs: the number of files to read in parallel, 1 to 64; None means 64.
+        path_timeout: seconds to wait for an unresponsive file or directory.
+        on_progress: called on this thread with the completed and total path counts.
 
     Raises:
         ServerNameError: ``to`` is not a valid SERVERNAME.
-        ConfigError: another argument is out of range, or two exclude each other.
+        ConfigError: another argument is out of range, or two are mutually exclusive.
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     request = make_request(
@@ -141,9 +141,9 @@ def plan_undo(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectPlan:
-    """Find out what undoing the run of ``journal`` changes. Writes nothing.
+    """Plan how to undo the run recorded in ``journal``, without writing anything.
 
-    Blocks for reading the files. See `plan_redirect` for the other arguments.
+    Blocks while it reads the files. See `plan_redirect` for the other arguments.
 
     Raises:
         ConfigError: the journal is unreadable or invalid, or an argument is out of range.
@@ -181,10 +181,10 @@ def undo_redirect(
     path_timeout: float = PATH_TIMEOUT_S,
     on_progress: Progress | None = None,
 ) -> RedirectReport:
-    """Restore each file that still has what the run of ``journal`` wrote.
+    """Undo the run recorded in ``journal``. Blocks while it restores the files.
 
-    Files that somebody else has changed since are skipped. An interrupted undo can be repeated.
-    See `plan_undo` for arguments and errors.
+    Files that have been modified since the run are skipped. An interrupted undo can safely be run
+    again. See `plan_undo` for arguments and errors.
     """
     limits = Limits(jobs=jobs, path_timeout=path_timeout)
     plan = read_undo_plan(journal, DEFAULTS, limits, None, with_diff=False)
@@ -193,7 +193,7 @@ def undo_redirect(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedirectPlan:
-    """What is to happen to each file.
+    """The planned action for each file.
 
     Attributes:
         results: a ``FileChange`` for each file to write, a ``FileOutcome`` for each other one.
@@ -217,17 +217,17 @@ class RedirectPlan:
 
     @property
     def outcomes(self) -> tuple[FileOutcome, ...]:
-        """The files that are already right, skipped or failed."""
+        """The files that are already up to date, skipped or failed."""
         return tuple(result for result in self.results if isinstance(result, FileOutcome))
 
     def foreseen(self) -> tuple[FileOutcome, ...]:
-        """Return the outcomes if every change succeeds, with warnings where that is in doubt."""
+        """Return the expected outcomes, with warnings for changes that are likely to fail."""
         return tuple(
             predict_outcome(each) if isinstance(each, FileChange) else each for each in self.results
         )
 
     def diff(self) -> str:
-        """Return the changes as a unified diff, for people."""
+        """Return the changes as a human-readable unified diff."""
         return "".join(change.hunk for change in self.changes)
 
     def apply(
@@ -240,16 +240,15 @@ class RedirectPlan:
     ) -> RedirectReport:
         """Write the changes. Blocks until all files are written.
 
-        Files that were changed since they were planned are skipped; a failure does not end the
-        run. ``journal`` is the file for the old values (default: a new one in the user's state
-        directory). The journal of an earlier run is continued: undoing it undoes both. It is not
-        written if there are no changes, or for an undo. See `plan_redirect` for the other
-        arguments.
+        Files modified since planning are skipped, and a failure does not stop the run. ``journal``
+        is the file for the old values (default: a new one in the user's state directory). An
+        existing journal is appended to, so undoing it reverts both runs. No journal is written if
+        there are no changes, or for an undo. See `plan_redirect` for the other arguments.
 
         Raises:
             ConfigError: the journal cannot be written, or an argument is out of range. No INI file
                 was changed.
-            RedirectInterrupted: Ctrl-C was pressed. The error has the report.
+            RedirectInterrupted: Ctrl-C was pressed. The error contains the report.
         """
         limits = Limits(jobs=jobs, path_timeout=path_timeout)
         path, changes = None, self.changes

@@ -29,7 +29,7 @@ class Status(Enum):
 
 
 class Why(Enum):
-    """Why a file was skipped or failed, for programs; people read ``FileOutcome.reason``."""
+    """A reason code for a skipped or failed file. ``FileOutcome.reason`` has the message."""
 
     NO_SERVERNAME = "no-servername"  #: nothing to replace
     OTHER_SERVERNAME = "other-servername"  #: not the SERVERNAME of ``--from``
@@ -66,21 +66,21 @@ class _WholeHunk(str):
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False)
 class FileChange:
-    """A planned change of one file.
+    """A planned change to one file.
 
     Attributes:
         path: the file as it was named or found.
         target: the real file, with links followed.
-        line: the line of the value, from 1.
-        old: the value before, as text; empty if there is none.
-        new: the value after.
+        line: the value's 1-based line number.
+        old: the old value as text; empty if there is none.
+        new: the new value.
         splices: the bytes to replace, in ascending order.
-        old_sha256: the digest of the whole file before; None if there is no file.
-        new_sha256: the digest after; None if the file is removed.
+        old_sha256: the digest of the original file; None if there is no file.
+        new_sha256: the digest of the new file; None if the file is removed.
         warnings: what to check in the file.
-        diff: the change as a unified diff without the names of the file.
+        diff: the change as a unified diff without file names.
         doubt: why writing will probably fail; empty if no reason is known.
-        links: how many names the file has (hard links); only this one gets the new content.
+        links: the file's hard link count. Only this path gets the new content.
     """
 
     path: str
@@ -113,7 +113,7 @@ class FileChange:
         links: int = 1,
         hunk: str | None = None,
     ) -> None:
-        """Set the members. ``hunk`` may be given instead of ``diff``."""
+        """Initialize the fields. ``hunk`` may be given instead of ``diff``."""
         if hunk is not None:
             rest = hunk.removeprefix(_diff_header(path))
             diff = rest if rest and rest != hunk else _WholeHunk(hunk)
@@ -133,13 +133,13 @@ class FileChange:
 
     @property
     def hunk(self) -> str:
-        """The change as a unified diff, for people; empty if there is none."""
+        """The change as a human-readable unified diff, or an empty string."""
         if not self.diff or isinstance(self.diff, _WholeHunk):
             return str(self.diff)
         return _diff_header(self.path) + self.diff
 
     def applied_to(self, raw: bytes) -> bytes | None:
-        """Return the new content for the old content ``raw``; None if the digest does not fit."""
+        """Apply the change to ``raw`` and return the result, or None on a digest mismatch."""
         result = spliced(raw, self.splices)
         return result if self.new_sha256 is None or self.new_sha256 == sha256(result) else None
 
@@ -173,9 +173,9 @@ class ValueChange(FileChange):
 class FileOutcome:
     """The outcome for one file.
 
-    ``why`` (for programs) and ``reason`` (for people) explain a file that was skipped or failed.
-    ``line`` (from 1) is where the value is; ``old`` and ``new`` are the value before and after.
-    Each is None or empty if unknown.
+    ``why`` (a code) and ``reason`` (a message) explain a file that was skipped or failed. ``line``
+    is the value's 1-based line number; ``old`` and ``new`` are the value before and after. Each is
+    None or empty if unknown.
     """
 
     path: str
@@ -193,7 +193,7 @@ class RedirectReport:
     """The outcomes of a run, in the order in which the files were named.
 
     ``journal`` is the file to undo the run with, or None if nothing was written. ``notes`` are
-    sentences about the run as a whole.
+    messages about the run as a whole.
     """
 
     outcomes: tuple[FileOutcome, ...]
@@ -206,7 +206,7 @@ class RedirectReport:
 
     @property
     def is_complete(self) -> bool:
-        """Whether no file failed, and none was changed by somebody else meanwhile."""
+        """Whether no file failed or was modified concurrently."""
         return not any(
             outcome.status is Status.FAILED or outcome.why is Why.CHANGED_SINCE
             for outcome in self.outcomes
@@ -214,7 +214,7 @@ class RedirectReport:
 
     @property
     def matched_any(self) -> bool:
-        """Whether any file was changed, or was right already."""
+        """Whether any file was changed or was already up to date."""
         return bool(self.of(Status.CHANGED) or self.of(Status.RIGHT))
 
     @property
@@ -226,7 +226,7 @@ class RedirectReport:
 
 
 class RedirectInterrupted(KeyboardInterrupt):
-    """Ctrl-C ended a run; ``report`` has the outcomes so far."""
+    """The run was interrupted by Ctrl-C. ``report`` contains the outcomes so far."""
 
     def __init__(self, report: RedirectReport) -> None:
         super().__init__()

@@ -36,20 +36,21 @@ Handler = Callable[[int, FrameType | None], object]
 
 
 def install_signal_handlers() -> None:
-    """Return all seats on SIGTERM and SIGHUP.
+    """Release all seats on SIGTERM and SIGHUP.
 
-    On Windows also on Ctrl-Break, when the console is closed, at logoff and at shutdown.
+    On Windows, this also covers Ctrl-Break, closing the console, logoff and shutdown.
 
-    Afterwards the previous handler runs, or the signal ends the process. This also works while the
-    main thread is idle in the event loop of Qt or Tk. There SIGINT (Ctrl-C) also ends the process,
-    unless the application handles it; elsewhere SIGINT raises KeyboardInterrupt as usual.
+    Afterwards the previous handler runs, or the signal terminates the process. This also works
+    while the main thread is idle in a Qt or Tk event loop. In that case, SIGINT (Ctrl-C) also
+    terminates the process unless the application handles it; elsewhere SIGINT raises
+    KeyboardInterrupt as usual.
 
-    Signals that the process ignores (as under nohup) stay ignored. Returning the seats takes at
+    Signals that the process ignores (as under nohup) stay ignored. Releasing the seats takes at
     most 2 s; afterwards every client raises ClientClosed. Call this after the application has
     installed its own handlers. Repeated calls have no effect.
 
     Raises:
-        ConfigError: This is not the main thread.
+        ConfigError: Called from outside the main thread.
     """
     if threading.current_thread() is not threading.main_thread():
         raise ConfigError(

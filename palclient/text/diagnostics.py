@@ -20,10 +20,10 @@ DIAGNOSTICS_LIMIT = 500
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Diagnostic:
-    """An error in a file, or a warning.
+    """An error or warning about a file.
 
-    ``line`` and ``column`` count from 1. ``message`` says what is wrong, ``advice`` why or what to
-    write; both are sentences.
+    ``line`` and ``column`` are 1-based. ``message`` describes the problem, and ``advice`` explains
+    it or suggests a fix. Both are complete sentences.
     """
 
     line: int

@@ -39,23 +39,24 @@ def install_license(
     license_file: str | os.PathLike[str],
     publisher_keys: Collection[str],
 ) -> None:
-    """Add a local license or a trial to ``license_file``, in one step. Blocks for the disk.
+    """Atomically add a node-locked license or trial to ``license_file``. Blocks on disk I/O.
 
-    The file and its folder are created if needed. Lines of the file that could still serve any
-    computer are kept. If it has lines that are no local licenses, a copy of the file stays beside
-    it, ending in ``.old``. A license that starts later is accepted, and no trial begins. A running
-    lease takes up the license at ``lease.refresh()``, or when its present source ends.
+    The file and its directory are created if needed. Existing lines that are still usable on any
+    computer are kept. If the file contains anything other than node-locked licenses, it is backed
+    up with the suffix ``.old``. Licenses with a future start date are accepted, and installing a
+    trial does not start it. An active lease picks up the license on ``lease.refresh()``, or when
+    its current source expires.
 
-    If only some lines of the license are damaged, the others are installed, and a
-    ``RuntimeWarning`` names the damaged lines in words for the user.
+    If only some lines are damaged, the rest are installed, and a ``RuntimeWarning`` lists the
+    damaged lines in a message suitable for end users.
 
     Args:
-        text: The license itself, not its path: a file's bytes, or the text of a mail.
-        license_file: As for ``checkout``.
-        publisher_keys: As for ``checkout``.
+        text: The license contents (not a path), such as a file's bytes or the text of an email.
+        license_file: See ``checkout``.
+        publisher_keys: See ``checkout``.
 
     Raises:
-        LocalLicenseRefused: The license could never serve this computer. Nothing is changed.
+        LocalLicenseRefused: The license can never be used on this computer. Nothing is changed.
         ConfigError: An argument is invalid, or the file cannot be written. Nothing is changed.
     """
     keys = check_keys(publisher_keys)

@@ -58,10 +58,10 @@ class FeatureLine:
 
     Attributes:
         version: The highest version that the line licenses.
-        expiry: The last valid day; None for a permanent line.
+        expiry: The last valid day; None for a perpetual license.
         count: The number of seats; None for an uncounted line.
         from_version: For an UPGRADE line, the old version whose seats it upgrades.
-        attributes: The pairs of keyword and value that follow the count, in order.
+        attributes: The keyword-value pairs that follow the count, in order.
         superseded_by: The number of the line that replaces this line by SUPERSEDE, if any. This
             line then licenses nothing.
     """
@@ -95,7 +95,7 @@ class FeatureLine:
     def attribute(self, keyword: str) -> str | None:
         """Return the value of ``keyword`` on this line; None if the line lacks that keyword.
 
-        A keyword without a value gives ``""``. If the keyword is repeated, its first value counts.
+        A keyword without a value gives ``""``. If the keyword is repeated, its first value is used.
         """
         return _look_up(self.attributes, keyword)
 
@@ -105,7 +105,7 @@ class FeatureLine:
 
     @property
     def issued(self) -> date | None:
-        """The line's date of issue: that in ``ISSUED=``, or else in ``START=``, or else None."""
+        """The issue date from ``ISSUED=``, falling back to ``START=``, or None."""
         day = parse_date(self.attribute("ISSUED") or self.attribute("START") or "")
         return None if day == NEVER else day
 
@@ -114,7 +114,7 @@ class FeatureLine:
 class Component:
     """One feature in a PACKAGE line's COMPONENTS.
 
-    If it has no version or count, it gets those of the FEATURE line that licenses the package.
+    A missing version or count is inherited from the FEATURE line that licenses the package.
     """
 
     name: str
@@ -154,7 +154,7 @@ class PackageLine:
     def attribute(self, keyword: str) -> str | None:
         """Return the value of ``keyword`` on this line; None if the line lacks that keyword.
 
-        A keyword without a value gives ``""``. If the keyword is repeated, its first value counts.
+        A keyword without a value gives ``""``. If the keyword is repeated, its first value is used.
         """
         return _look_up(self.attributes, keyword)
 

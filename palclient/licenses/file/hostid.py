@@ -70,7 +70,7 @@ def _is_internet(value: str) -> bool:
 def is_hostid_of(hostid: str, own: Collection[str]) -> bool:
     """Return whether a license's ``hostid`` matches one of a machine's host IDs, ``own``.
 
-    ``hostid`` may list several host IDs, separated by blanks. One match is enough.
+    ``hostid`` may list several host IDs, separated by spaces. One match is enough.
     """
     owned = {normalize_hostid(one) for one in own}
     return any(_matches(normalize_hostid(one), owned) for one in hostid.split())

@@ -19,11 +19,11 @@ class LicenseFile:
     Attributes:
         features: The valid FEATURE, INCREMENT and UPGRADE lines.
         problems: All errors and warnings. An invalid line appears only here.
-        server_errors: The errors of SERVER lines, with which no server can start.
+        server_errors: Errors in SERVER lines, which prevent any server from starting.
         parts: For each of the joined files, the line number at which it begins in ``text``, and its
             path.
-        rivals: The line numbers of the FEATURE lines that are rivals of a winning order. Only
-            joined files have any.
+        rivals: The line numbers of the FEATURE lines that overlap a preferred order. Empty unless
+            files were joined.
         wrong_format: The file's format, such as ``rtf``, if it has errors because it is not plain
             text.
     """
@@ -69,10 +69,9 @@ class LicenseFile:
         return path, line - first + 1
 
     def file_of(self, line: int) -> int:
-        """Return a number that identifies from which of the joined files line number ``line`` is.
+        """Return an identifier for the joined file that contains ``line``.
 
-        The number is how many lines precede that file in the joined text. So all lines of the first
-        file give 0.
+        The identifier is the file's line offset in the joined text, so it is 0 for the first file.
         """
         return line - self.locate(line)[1]
 

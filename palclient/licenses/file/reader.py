@@ -47,8 +47,8 @@ _match_joined = re.compile(
 def read_license_file(source: Source) -> LicenseFile:
     r"""Read a license file. Blocks while it reads.
 
-    Damage by a mail program or an editor, such as wrapped lines, is undone. The result's ``text``
-    is the repaired text.
+    Damage from an email client or an editor, such as wrapped lines, is repaired. The result's
+    ``text`` is the repaired text.
 
     Args:
         source: A path (``str`` or ``PathLike``), or the content itself (``bytes``).

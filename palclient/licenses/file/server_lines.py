@@ -33,10 +33,10 @@ class ServerLine:
     """A SERVER line of a license file.
 
     Attributes:
-        hostid: The host ID as it is written, without quotes. Several are separated by blanks.
+        hostid: The host ID as it is written, without quotes. Several are separated by spaces.
         port: None if the server takes the first free port of 27000 to 27009.
         heartbeat_interval_s: The value of HEARTBEAT_INTERVAL or SERVER_TIMEOUT, or None.
-        key: The public key with which this server signs its answers, in 64 hexadecimal digits.
+        key: The public key for verifying this server's responses, as 64 hexadecimal digits.
     """
 
     host: str
@@ -52,8 +52,8 @@ class ServerLine:
 class VendorLine:
     """A VENDOR or DAEMON line of a license file.
 
-    It has the vendor's name, and may name FLEXnet's daemon program (``path``), an options file and
-    a port. A field that the line does not give is None.
+    Contains the vendor name and, optionally, the FLEXnet daemon executable (``path``), an options
+    file and a port. Omitted fields are None.
     """
 
     name: str

@@ -145,11 +145,11 @@ class OptionsFile:
 
     Attributes:
         groups: The groups that GROUP and HOST_GROUP lines define.
-        rules: The rules on who gets seats, such as INCLUDE, MAX and RESERVE, in the file's order.
+        rules: The access rules, such as INCLUDE, MAX and RESERVE, in the file's order.
         others: The lines that are neither groups nor such rules, for example NOLOG and TIMEOUT, in
             the file's order. Each is kept as its keyword and the text of its arguments.
-        ignores_group_case: Whether the file has ``GROUPCASEINSENSITIVE ON``, so that the names in
-            groups match in upper or lower case.
+        ignores_group_case: Whether the file has ``GROUPCASEINSENSITIVE ON``, so that names in
+            groups are case-insensitive.
         problems: The errors and warnings about the file's lines.
         path: The file's path; None if its content was passed as bytes.
     """
