@@ -1,6 +1,6 @@
-"""The program's side of ``shop.py``: pass these functions to ``Product``.
+"""The client side of ``shop.py``: pass these functions to ``Product``.
 
-Ship ``palclient[tls]`` with the program. It brings truststore, which macOS needs.
+Ship ``palclient[tls]`` with the application. It includes truststore, which macOS needs.
 """
 
 import ssl
@@ -19,7 +19,7 @@ def activate(key: str, computer_id: str, url: str = SHOP) -> str:
 
 
 def deactivate(key: str, computer_id: str, url: str = SHOP) -> None:
-    """Free the place of this computer. palclient then removes the key and its license."""
+    """Free this computer's activation slot. palclient then removes the key and its license."""
     if not _ask(urljoin(url, "deactivate"), key, computer_id).get("deactivated"):
         raise ValueError("The shop has not confirmed the deactivation.")
 
@@ -27,7 +27,7 @@ def deactivate(key: str, computer_id: str, url: str = SHOP) -> None:
 def _ask(url: str, key: str, computer_id: str) -> dict[str, str]:
     asked = {"key": key, "computer_id": computer_id}
     answer = httpx.post(url, json=asked, timeout=30, verify=_trust_as_the_computer_does())
-    # The error page of a proxy or a hotel's Wi-Fi is no JSON, and no refusal of the shop.
+    # An error page from a proxy or captive portal fails here, so it is not mistaken for a refusal.
     members = answer.json()
     if "refusal" in members:
         raise ActivationRefused(members["refusal"])
@@ -36,7 +36,7 @@ def _ask(url: str, key: str, computer_id: str) -> dict[str, str]:
 
 
 def _trust_as_the_computer_does() -> ssl.SSLContext:
-    """httpx has its own list of authorities, which lacks that of a company that inspects TLS."""
+    """Use the system trust store, since httpx's CA bundle lacks corporate TLS inspection CAs."""
     try:
         import truststore
     except ImportError:

@@ -1,8 +1,8 @@
-"""A service on asyncio that holds one seat, and refuses work while the seat is lost.
+"""An asyncio service that holds one seat, and refuses work while the seat is lost.
 
     python examples/asyncio_service.py [SERVERNAME]
 
-Send it a line with a number; it answers with the square.
+Send it a line with a number; it responds with the square.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ FEATURE = "RISK_IND80"
 async def serve(
     lease: AsyncLease, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Answer one client until it leaves or the service ends."""
+    """Serve one client until it disconnects or the service stops."""
     with closing(writer), suppress(ConnectionError, asyncio.CancelledError):
         while line := await reader.readline():
             try:
@@ -35,7 +35,7 @@ async def serve(
 
 
 async def main(servers: str | None = None, port: int = 0) -> None:
-    """Serve until SIGTERM or Ctrl-C; the seat is returned at the end of the block."""
+    """Serve until SIGTERM or Ctrl-C. The seat is released when the block exits."""
     ended, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         try:

@@ -1,8 +1,8 @@
-"""A function server as spreadsheet add-ins call it: many short calls, one seat.
+"""A function server for spreadsheet add-ins, where many short calls share one seat.
 
 A spreadsheet calls a function for each cell, in any order and on several threads. ``seat`` shares
-one seat among them, and returns it when the sheet has been calculated. A cell shows an error in the
-place of a value when there is no license.
+one seat among them, and releases it when the sheet has been calculated. A cell shows an error
+instead of a value when there is no license.
 
     python examples/excel_bridge.py [SERVERNAME]
 
@@ -25,7 +25,7 @@ def risk(value: float, servers: str | None = None) -> float:
 
 
 class Cells(BaseHTTPRequestHandler):
-    """Answers one cell."""
+    """Handles the request for one cell."""
 
     servers: str | None = None
 
@@ -45,7 +45,7 @@ class Cells(BaseHTTPRequestHandler):
         self.wfile.write(answer.encode())
 
     def log_message(self, *_: object) -> None:
-        """Log nothing: there is a call for each cell."""
+        """Disable logging, which would print a line for every cell."""
 
 
 def main() -> None:

@@ -1,7 +1,7 @@
-"""Sketch, a whole product in Qt: trial, purchase, pool, loan and idle seat.
+"""Sketch, a complete Qt application: trial, purchase, floating seats, borrowing and idle timeout.
 
 Run it as ``python examples/qt.py [SERVERNAME [PUBLISHER_KEY]]``, with "" for no server. A real
-program leaves out ``servers``, and has its publisher's key as a constant.
+application would omit ``servers`` and hard-code the publisher key.
 """
 
 import sys
@@ -27,12 +27,12 @@ SKETCH = Product(
 
 
 class Editor(QMainWindow):
-    """A text that can be changed while its lease is valid."""
+    """A text editor that is read-only unless its lease is valid."""
 
     lease: Lease | None = None
 
     def start(self, servers: str = "", *keys: str) -> bool:
-        """Get a license; return False if the user gives up."""
+        """Acquire a license. Return False if the user cancels."""
         self.text = QPlainTextEdit()
         self.setCentralWidget(self.text)
         self.show_state()
@@ -61,7 +61,7 @@ class Editor(QMainWindow):
         return True
 
     def show_state(self) -> None:
-        """Allow or forbid changes, and say why."""
+        """Enable or disable editing, and show the reason."""
         self.text.setReadOnly(not (self.lease and self.lease.valid))
         self.setWindowTitle("Sketch (no license)" if self.text.isReadOnly() else "Sketch")
 

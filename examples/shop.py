@@ -1,8 +1,8 @@
-"""A shop that sells keys, and gives the program a license for a key and a computer.
+"""A shop that sells license keys and exchanges them for node-locked licenses.
 
-It needs ``palclient[server]``, which brings Starlette and uvicorn, and ``publisher.pem`` in the
-working directory. ``python shop.py --help`` lists the commands for sales and support. Only
-``POST /activate`` and ``POST /deactivate`` are public; ``activation.py`` is the program's side.
+Requires ``palclient[server]``, which includes Starlette and uvicorn, and ``publisher.pem`` in the
+working directory. ``python shop.py --help`` lists the commands for sales and support. Only ``POST
+/activate`` and ``POST /deactivate`` are public; ``activation.py`` is the client side.
 """
 
 import argparse
@@ -31,12 +31,12 @@ VENDOR, FEATURE = "acme", "SKETCH"
 # A key that is sold now covers all versions up to VERSION. Raise it before each major release.
 VERSION = "1.0"
 ALL_VERSIONS = "9999999999"  # for subscriptions: no release has a higher number
-# No file can be revoked, so every license ends: that limits what a released computer keeps.
+# License files cannot be revoked, so they expire. This limits how long a released computer works.
 TERM = timedelta(days=365)
-# A subscription gets short licenses, which the program renews, and works for GRACE after the paid
-# time. That is longer than remind_days, so a subscriber who pays on the last day is not reminded.
+# Subscriptions get short-lived licenses that the application renews. The grace period after the
+# paid term exceeds remind_days, so a subscriber who pays on the last day sees no reminder.
 SHORT_TERM, GRACE = timedelta(days=30), timedelta(days=14)
-# How often support can release a computer of a key, and how often its owner can in one TERM.
+# Limits per key: releases by support, and deactivations by the customer within one TERM.
 RELEASES, DEACTIVATIONS = 3, 3
 REQUEST_LIMIT_BYTES = 1024
 LETTERS = "23456789ABCDEFGHJKLMNPQRSTUVWXYZ"  # without 0, 1, I and O, which people confuse
@@ -67,15 +67,15 @@ INSERT OR IGNORE INTO licenses
     SELECT key, computer_id, last_day FROM activations JOIN sales USING (key);
 """  # noqa: S608 - made of constants
 
-Sale = dict[str, Any]  # a row of the table sales, with what `_read_sale` adds
+Sale = dict[str, Any]  # a row of the sales table, plus the fields that `_read_sale` adds
 
 
 class Refused(Exception):
-    """Its text is for the customer, or for support."""
+    """A rejected request, with a message for the customer or support staff."""
 
 
 class Shop:
-    """The sales, in one SQLite file. Any number of threads and processes may use it at a time."""
+    """The sales database, stored in SQLite. Safe to share between threads and processes."""
 
     def __init__(self, database: str, publisher: PublisherKey) -> None:
         self._database, self._publisher = database, publisher
@@ -84,15 +84,15 @@ class Shop:
                 db.execute(statement)
 
     def sell(self, order_id: str, customer: str, computers: int = 1) -> str:
-        """Return the key of an order: the same again if a payment service repeats its call."""
+        """Return the key for an order. Idempotent, so payment services can safely retry."""
         return self._add_sale(order_id, customer, computers, _today() + TERM, renews=False)
 
     def subscribe(self, order_id: str, customer: str, computers: int, last_day: date) -> str:
-        """Sell a key that is paid until the last day, and gets short licenses for all versions."""
+        """Sell a subscription, paid through the last day, with short licenses for all versions."""
         return self._add_sale(order_id, customer, computers, last_day, renews=True)
 
     def activate(self, key: str, computer_id: str) -> str:
-        """Return a license that lasts as long as the key, to send by mail; also after a release."""
+        """Issue a license for the key's full term, to send by email. Works after a release too."""
         computer_id = _check_computer(computer_id)
         with self._open_sale(key) as (db, sale):
             place = (sale["key"], computer_id)
@@ -100,11 +100,11 @@ class Shop:
             return self._issue(db, sale, computer_id, date.max)
 
     def activate_online(self, key: str, computer_id: str) -> str:
-        """Return a license to a program, whose user has typed the key or which renews by itself."""
+        """Issue a license to an application, on activation or automatic renewal."""
         computer_id = _check_computer(computer_id)
         with self._open_sale(key) as (db, sale):
             try:
-                # Otherwise its next renewal would take the place that was freed for a new computer.
+                # Otherwise its next renewal would take the slot that was freed for a new computer.
                 if computer_id in sale["released"]:
                     raise Refused(
                         "This key was moved to another computer. Our support can move it back."
@@ -112,7 +112,7 @@ class Shop:
                 latest = _today() + SHORT_TERM if sale["renews"] else date.max
                 return self._issue(db, sale, computer_id, latest)
             finally:
-                # Also after a refusal. Only for a computer that has had a license, since anybody
+                # Record refusals too, but only for previously licensed computers. Otherwise anyone
                 # with a leaked key could fill the table with invented IDs.
                 db.execute(
                     "REPLACE INTO last_asked SELECT key, computer_id, ? FROM licenses"
@@ -122,21 +122,21 @@ class Shop:
                 db.commit()
 
     def deactivate(self, key: str, computer_id: str) -> None:
-        """Free the place of a computer at its user's request."""
+        """Free a computer's activation slot at its user's request."""
         computer_id = _check_computer(computer_id)
         with self._open_sale(key) as (db, sale):
             place = (sale["key"], computer_id)
-            # A program whose answer was lost asks again. That must succeed, and count once.
+            # A client retries if the response is lost, so deactivation must be idempotent.
             if computer_id not in sale["in_use_on"]:
                 return
-            # A copy of the license file goes on working, so each deactivation may add a computer.
+            # A copy of the license file keeps working, so each deactivation may add a computer.
             if sale["deactivations_left"] <= 0:
                 raise Refused("This key has been moved too often. Please write to our support.")
             db.execute("INSERT INTO deactivations VALUES (?, ?)", (sale["key"], str(_today())))
             db.execute("DELETE FROM activations WHERE key = ? AND computer_id = ?", place)
 
     def release(self, key: str, computer_id: str) -> None:
-        """Make room for another computer. This one keeps its license, but gets no new one."""
+        """Free a computer's activation slot. It keeps its license, but cannot renew it."""
         computer_id = computer_id.upper()
         with self._open_sale(key) as (db, sale):
             place = (sale["key"], computer_id)
@@ -151,7 +151,7 @@ class Shop:
             )
 
     def renew(self, key: str, last_day: date, *, shorten: bool = False) -> str | None:
-        """Move the last day that is paid. The next license of each computer follows it."""
+        """Change the last paid day. Takes effect with each computer's next license."""
         with self._open_sale(key) as (db, sale):
             # Payment notifications can arrive out of order, and must not take paid time away.
             if str(last_day) < sale["last_day"] and not shorten:
@@ -163,8 +163,8 @@ class Shop:
         return _warn_if_blocked(sale)
 
     def upgrade(self, key: str, version: str) -> str | None:
-        """Let the next licenses of a key cover this version. A subscription covers all anyway."""
-        Feature(FEATURE, version=version)  # raises for a version that no license can have
+        """Make a key's future licenses cover this version. Subscriptions already cover all."""
+        Feature(FEATURE, version=version)  # validate the version
         with self._open_sale(key) as (db, sale):
             db.execute("UPDATE sales SET version = ? WHERE key = ?", (version, sale["key"]))
         return _warn_if_blocked(sale)
@@ -180,7 +180,7 @@ class Shop:
             return json.dumps(sale, indent=2, ensure_ascii=False)
 
     def find(self, text: str) -> str:
-        """List as JSON the sales that have this order ID, or this text in the customer's name."""
+        """Search sales by order ID or part of the customer's name, and list them as JSON."""
         with self._transaction() as db:
             found = [
                 _read_sale(db, key)
@@ -192,7 +192,7 @@ class Shop:
     def _add_sale(
         self, order_id: str, customer: str, computers: int, last_day: date, *, renews: bool
     ) -> str:
-        # A name that no license can have must fail now, and not at the customer's desk.
+        # Reject an invalid name now, rather than when the customer activates the key.
         Feature(FEATURE, vendor_string=customer)
         if computers < 1:
             raise Refused("A key needs at least one computer.")
@@ -209,9 +209,9 @@ class Shop:
         return key
 
     def _issue(self, db: sqlite3.Connection, sale: Sale, computer_id: str, latest: date) -> str:
-        """Return a license that ends with the key, or on the day ``latest`` if that is earlier."""
+        """Return a license that expires with the key, or on ``latest`` if that is earlier."""
         version, grace = (ALL_VERSIONS, GRACE) if sale["renews"] else (sale["version"], timedelta())
-        # The grace is added last, since a key may be paid until date.max.
+        # The grace period is added last, since a key may be paid until date.max.
         last_day = min(date.fromisoformat(sale["last_day"]), latest - grace) + grace
         if sale["is_blocked"]:
             raise Refused("This key is no longer valid. Please write to our support.")
@@ -222,7 +222,7 @@ class Shop:
                 "This key is in use on as many computers as it allows. Deactivate it on one of"
                 " them, or ask our support to move it."
             )
-        # Issued anew each time: that delivers a renewal, and helps after a wrong clock.
+        # Always issue a fresh license, to deliver renewals and to recover from a wrong clock.
         sold = Feature(FEATURE, version=version, expires=last_day, vendor_string=sale["customer"])
         text = issue_license(self._publisher, vendor=VENDOR, hostid=computer_id, features=[sold])
         db.execute("INSERT OR IGNORE INTO activations VALUES (?, ?)", (sale["key"], computer_id))
@@ -242,7 +242,7 @@ class Shop:
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         with closing(sqlite3.connect(self._database, timeout=20)) as db, db:
             db.row_factory = sqlite3.Row
-            # Lock before reading. Otherwise two computers could both find the last place free.
+            # Lock before reading. Otherwise two computers could both find the last slot free.
             db.execute("BEGIN IMMEDIATE")
             yield db
 
@@ -279,7 +279,7 @@ def _check_computer(computer_id: str) -> str:
 
 
 def _format_key(typed: str) -> str:
-    """Return groups of five capitals, whatever blanks and dashes were typed."""
+    """Normalize a key to uppercase groups of five, ignoring spaces and dashes."""
     return "-".join(re.findall(".{1,5}", re.sub("[^0-9A-Z]", "", typed.upper())))
 
 
@@ -315,7 +315,7 @@ def make_app(shop: Shop) -> Starlette:
 
 
 def serve(shop: Shop, port: int) -> None:
-    """Answer the programs, on this machine only."""
+    """Serve activation requests on the loopback interface."""
     uvicorn.run(make_app(shop), host="127.0.0.1", port=port)
 
 

@@ -1,7 +1,7 @@
-"""Sketch, a whole product in Tk: trial, purchase, pool, loan and idle seat.
+"""Sketch, a complete Tk application: trial, purchase, floating seats, borrowing and idle timeout.
 
 Run it as ``python examples/tk.py [SERVERNAME [PUBLISHER_KEY]]``, with "" for no server. A real
-program leaves out ``servers``, and has its publisher's key as a constant.
+application would omit ``servers`` and hard-code the publisher key.
 """
 
 import ctypes
@@ -31,7 +31,7 @@ def main(servers: str = "", *keys: str) -> None:
     """Run until the window is closed."""
     install_signal_handlers()
     if sys.platform == "win32":
-        # Before the first window. Otherwise Windows enlarges it as a picture on a scaled screen.
+        # Call this before creating a window, or it will be blurry on high-DPI screens.
         ctypes.windll.shcore.SetProcessDpiAwareness(1)
     root = tk.Tk()
     if sys.platform == "linux":

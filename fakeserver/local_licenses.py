@@ -1,4 +1,4 @@
-"""Local licenses and trials for the tests of an application: the fixture ``local_license``."""
+"""The ``local_license`` fixture: node-locked licenses and trials for application tests."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ HANDOVER_TIMEOUT_S = 3.0
 
 
 class LocalLicenses:
-    """A publisher for one test, with one license file and a clock of its own.
+    """A publisher for one test, with its own license file and clock.
 
     Attributes:
-        path: What to pass as ``license_file``. It does not exist until a license is written.
-        trial_path: What to pass as ``trial_file``; see `write_trial`.
-        key: The publisher's key. ``publisher_keys`` has its public half.
+        path: The path to pass as ``license_file``. It does not exist until a license is written.
+        trial_path: The path to pass as ``trial_file``; see `write_trial`.
+        key: The publisher's key. ``publisher_keys`` contains the public key.
     """
 
     def __init__(
@@ -50,26 +50,26 @@ class LocalLicenses:
 
     @property
     def arguments(self) -> dict[str, Any]:
-        """For ``checkout(feature, **arguments)``; with ``trial_file`` once that is written."""
+        """Keyword arguments for ``checkout``, including ``trial_file`` once it is written."""
         shipped = {"trial_file": self.trial_path} if self.trial_path.exists() else {}
         return {"license_file": self.path, "publisher_keys": self.publisher_keys, **shipped}
 
     def write(self, feature: str, *, other_machine: bool = False, **terms: Any) -> Path:
-        """Write a license for this computer or another; ``terms`` are those of ``Feature``."""
+        """Write a license for this computer or another; ``terms`` are passed to ``Feature``."""
         hostid = OTHER_MACHINE if other_machine else computer_id()
         return self._issue(Feature(feature, **terms), hostid, self.path)
 
     def write_trial(
         self, feature: str, *, days: int = 30, shipped: bool = False, **terms: Any
     ) -> Path:
-        """Write a trial that ends ``days`` after its first use; if ``shipped``, to `trial_path`."""
+        """Write a trial that lasts ``days`` from first use, to `trial_path` if ``shipped``."""
         path = self.trial_path if shipped else self.path
         return self._issue(Feature(feature, trial_days=days, **terms), None, path)
 
     def issue(self, feature: str, *, days: int | None = None, **terms: Any) -> str:
         """Return the text of a license for this computer, as a shop does. Writes no file.
 
-        With ``days``, its last day is that many days after today by the moved clock.
+        With ``days``, its last day is that many days after the simulated date.
         """
         if days is not None:
             terms["expires"] = read_today() + timedelta(days)
@@ -77,10 +77,11 @@ class LocalLicenses:
         return issue_on(None, self.key, vendor="test", features=features, hostid=computer_id())
 
     def move_clock(self, *, days: float) -> None:
-        """Let this process see a later date, or with a minus an earlier one.
+        """Move this process's date forward, or backward with a negative value.
 
-        A running lease whose local license or loan is then over has ended when this returns. If it
-        had a local license, it has moved to its next source; that may block for a request.
+        If this takes an active lease past the end of its node-locked license or borrowing period,
+        that source has expired when the call returns. A lease on a node-locked license has also
+        switched to its next source, which may block on a request.
         """
         self._ahead_s += days * 86_400
         sessions = [each for each in process_exit.list_seat_owners() if isinstance(each, Session)]

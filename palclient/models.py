@@ -143,7 +143,7 @@ class LeaseState(Enum):
     """The state of a lease, as seen by its client."""
 
     HELD = "held"
-    SUSPECT = "suspect"  #: a renewal that was due is not confirmed yet; still valid
+    SUSPECT = "suspect"  #: still valid, but a renewal is overdue
     LOST = "lost"
     RETURNED = "returned"
     FOREIGN = "foreign"  #: the lease of the parent process, seen from a forked child
@@ -237,11 +237,11 @@ class TriadStatus(Value):
 class SeatHolder(Value):
     """One checkout in the usage report.
 
-    ``id`` is an opaque name, or the number that ``lmstat`` reports. It is never the checkout id.
-    ``since`` is RFC 3339, in UTC; without an offset, from a report of ``lmstat``, it is the local
-    time there. A returned seat that lingers stays taken for another ``linger_s`` seconds, of
-    ``linger_total_s`` in all (0 if the server does not report it). So does a borrowed seat, which
-    also has ``borrowed_until`` if the server reports it.
+    ``id`` is an opaque name, or the number that ``lmstat`` reports. It is never the checkout ID.
+    ``since`` is RFC 3339, in UTC. In ``lmstat`` reports, it is local time without an offset. A
+    returned seat that lingers stays taken for another ``linger_s`` seconds, of ``linger_total_s``
+    in all (0 if the server does not report it). So does a borrowed seat, which also has
+    ``borrowed_until`` if the server reports it.
     """
 
     id: str
@@ -255,7 +255,7 @@ class SeatHolder(Value):
 
 
 class Reservation(Value):
-    """Free seats that are kept for somebody; ``type`` is USER, HOST, GROUP or the like."""
+    """Reserved seats that are not in use. ``type`` is USER, HOST, GROUP or similar."""
 
     type: str
     name: str

@@ -16,7 +16,7 @@ RATE_LIMIT = 100.0
 class ClockRate:
     """Run the node's clock ``rate`` times as fast.
 
-    Beyond 0.98 and 1.02 nothing is promised any more.
+    The triad's guarantees hold only for rates from 0.98 to 1.02.
     """
 
     rate: Annotated[float, number(0, RATE_LIMIT, includes_low=False)] = field(kw_only=False)

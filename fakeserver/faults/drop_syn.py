@@ -11,7 +11,7 @@ from fakeserver.faults.behavior import Behavior, PortState
 class DropSyn:
     """Drop incoming SYNs, so that connecting never completes; existing connections stall.
 
-    Only Linux can do that; elsewhere it raises NotImplementedError.
+    Linux only. Raises NotImplementedError on other platforms.
     """
 
     name: str = "drop_syn"

@@ -12,7 +12,7 @@ from fakeserver.faults.settings import Text
 class Expire:
     """Refuse new checkouts of ``feature`` as expired while this node is master.
 
-    Existing leases are still renewed. ``FakeTriad.expire`` plays it at all three nodes.
+    Existing leases are still renewed. ``FakeTriad.expire`` injects it on all three nodes.
     """
 
     feature: Text = field(kw_only=False)

@@ -14,8 +14,8 @@ from fakeserver.faults.settings import one_of
 class FailAt:
     """Kill the process when it reaches ``place``; ``FakeNode.wait_down`` waits for that.
 
-    ``fakeserver.faults.failpoints.PLACES`` has the places, docs/reference/fault-injection.md
-    explains them.
+    ``fakeserver.faults.failpoints.PLACES`` lists the failpoints, and
+    docs/reference/fault-injection.md explains them.
     """
 
     place: Annotated[str, one_of(*PLACES)] = field(kw_only=False)

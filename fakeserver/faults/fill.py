@@ -12,8 +12,8 @@ from fakeserver.faults.settings import Text
 class Fill:
     """Take and keep all free seats of ``feature`` while this node is master.
 
-    ``id`` is the id of the checkout. With the same id at all nodes the seats stay taken after a
-    failover: see ``FakeTriad.fill``.
+    ``id`` is the checkout ID. With the same ID on all nodes, the seats stay taken after a failover:
+    see ``FakeTriad.fill``.
     """
 
     feature: Text = field(kw_only=False)

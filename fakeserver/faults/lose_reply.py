@@ -15,7 +15,7 @@ from palserver.model.requests import Request, Status, Usage
 class LoseReply:
     """Execute the next ``n`` requests that change something, and do not answer them.
 
-    Messages of other nodes are counted separately from clients' requests.
+    Messages from other nodes are counted separately from clients' requests.
     """
 
     n: Annotated[int, integer(1, COUNT_LIMIT)] = field(default=1, kw_only=False)

@@ -18,7 +18,7 @@ from palserver.model.requests import Request, Status
 class Overloaded:
     """Refuse every request except the status as ``overloaded``, with status 503 or 429.
 
-    ``retry_after_s`` is the value of Retry-After. The other nodes are answered normally.
+    ``retry_after_s`` is the value of Retry-After. Requests from other nodes are unaffected.
     """
 
     retry_after_s: Seconds = field(default=1.0, kw_only=False)

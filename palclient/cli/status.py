@@ -34,7 +34,7 @@ WATCH_S = 2.0
 def add_to(commands: Any) -> None:
     """Add the command's parser."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        "status", help="show the triad's nodes, who is master, and who holds seats"
+        "status", help="show the triad's nodes, its master and seat usage"
     )
     add_server_arguments(parser)
     parser.add_argument(
@@ -42,15 +42,15 @@ def add_to(commands: Any) -> None:
         metavar="S",
         type=number_of_seconds,
         default=max(2.0, REFUSAL_S),
-        help="seconds to wait for an answer (default 2, on Windows 2.5)",
+        help="response timeout in seconds (default 2, or 2.5 on Windows)",
     )
-    parser.add_argument("--usage", action="store_true", help="show who holds seats, too")
+    parser.add_argument("--usage", action="store_true", help="also show who holds seats")
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--json", action="store_true", help="print JSON")
     form.add_argument(
         "--lmstat",
         action="store_true",
-        help="print the report in the shape of `lmutil lmstat -a`, for monitoring tools",
+        help="use the output format of `lmutil lmstat -a`, for monitoring tools",
     )
     parser.add_argument(
         "--watch",
@@ -58,14 +58,15 @@ def add_to(commands: Any) -> None:
         nargs="?",
         type=seconds,
         const=WATCH_S,
-        help="repeat this every S seconds (default 2) until Ctrl-C",
+        help="refresh every S seconds (default 2) until Ctrl-C",
     )
     parser.add_argument(
         "--from",
         metavar="FILE",
         dest="report",
         type=file_name,
-        help="show what `lmutil lmstat -a` printed to FILE (-: standard input); ask no server",
+        help="read saved `lmutil lmstat -a` output instead of querying the servers; - reads "
+        "standard input",
     )
     parser.set_defaults(run=run, parser=parser)
 

@@ -16,8 +16,8 @@ class Verdict(Enum):
     """The result of a check."""
 
     OK = "ok"
-    WARNING = "warning"  #: works, but may surprise
-    FAILURE = "failure"  #: must be repaired, even if another server replaces it for now
+    WARNING = "warning"  #: works, but may behave unexpectedly
+    FAILURE = "failure"  #: must be fixed, even if another server is covering for it
     SKIPPED = "skipped"  #: not needed here, or not possible after an earlier failure
 
 

@@ -91,7 +91,7 @@ class IniDocument(Value):
     text: str = field(repr=False, compare=False)
 
     def entries(self, key: str = KEY) -> tuple[IniEntry, ...]:
-        """Return all lines that set ``key``, in file order, including those that Windows ignores."""
+        """Return all lines that set ``key``, in file order, even those that Windows ignores."""
         found = tuple(_scan_entries(self, key))
         return _mark_bom_duplicate(found) if found and found[0].after_bom else found
 

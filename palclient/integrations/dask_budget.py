@@ -50,7 +50,7 @@ LEASE_TIMEOUT = "distributed.scheduler.locks.lease-timeout"
 
 
 class SeatBudget:
-    """Seats that this process holds, and that the tasks of a Dask job borrow, on any worker.
+    """A pool of seats held by this process and shared by a Dask job's tasks on all workers.
 
     Use it as a context manager around the job, and pass it to the tasks::
 
@@ -61,21 +61,21 @@ class SeatBudget:
         with SeatBudget("RISK_IND80", 20) as budget:
             client.gather(client.map(price, portfolios, budget=budget))
 
-    The job begins with the seats that are free, and gets the others as they are returned. Dask's
-    own ``Semaphore`` counts the loans on the scheduler: that of a killed worker ends after
-    ``distributed.scheduler.locks.lease-timeout``. If a task was paused for longer, the end of the
+    The job starts with the available seats and acquires the rest as they become free. A Dask
+    ``Semaphore`` on the scheduler tracks their use, so a killed worker's seat is freed after
+    ``distributed.scheduler.locks.lease-timeout``. If a task was paused for longer, leaving the
     ``with`` block raises ``LeaseLost``. So do all tasks if this process is paused for longer.
 
     Args:
         feature: The name in the FEATURE line of the license file.
-        seats: The highest number of seats, from 1.
-        wait: Seconds to wait for the first seat while all are taken; None means no limit.
+        seats: The maximum number of seats, at least 1.
+        wait: Seconds to wait for the first seat if all are in use; None means no limit.
         arguments: As for ``checkout``: ``version``, ``servers``, ``ini``, ``timeout``,
             ``publisher_keys``, ``access_key``, ``license_file``, ``trial_file`` and ``ttl`` (30 s
             by default).
 
     Raises:
-        PalError: What ``checkout`` raises, if there is no first seat.
+        PalError: The first seat could not be checked out. See ``checkout``.
     """
 
     def __init__(
@@ -109,19 +109,19 @@ class SeatBudget:
 
     @property
     def lendable(self) -> int:
-        """The number of seats that tasks can have now, in use or not."""
+        """The number of seats currently in the budget, including those in use."""
         return self._loans.limit - self._withheld
 
     def seat(self) -> AbstractContextManager[Loan]:
-        """Borrow a seat for a ``with`` block. Blocks until one is free.
+        """Hold a seat for the duration of a ``with`` block. Blocks until one is free.
 
         Raises ``LeaseLost`` at the end of the block if the seat was lost in the meantime. A long
-        task can call ``loan.ensure_held()`` before.
+        task can call ``loan.ensure_held()`` to check earlier.
         """
         return self._loans.seat()
 
     def close(self) -> None:
-        """Return the seats. Tasks that ask for one afterwards fail with ``LeaseLost``."""
+        """Release the seats. Tasks that request one afterwards fail with ``LeaseLost``."""
         if self._is_closed:
             return
         self._is_closed = True

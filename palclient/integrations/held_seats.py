@@ -152,10 +152,10 @@ def keep_trying(
 
 
 class Loan:
-    """A seat of a budget that a task has borrowed, as ``with budget.seat() as loan`` returns it.
+    """A task's claim on a budget's seat, as returned by ``with budget.seat() as loan``.
 
-    The process of the task renews the loan. A process that was paused for longer than a loan lasts
-    cannot know whether another task has the seat, so its loan is lost.
+    The task's process renews the claim. If the process is paused until the claim expires, another
+    task may have taken the seat, so the seat counts as lost.
     """
 
     def __init__(self, feature: str, duration_s: float, asked: float) -> None:
@@ -168,13 +168,13 @@ class Loan:
 
     @property
     def valid(self) -> bool:
-        """Whether no other task can have the seat."""
+        """Whether this task still has exclusive use of the seat."""
         if not self._reason and monotonic() - self._confirmed > self._duration_s:
             self.end(f"it was not renewed for more than {self._duration_s:g} s")
         return not self._reason
 
     def ensure_held(self) -> None:
-        """Raise ``LeaseLost`` if the loan is lost. The end of the ``with`` block does it, too."""
+        """Raise ``LeaseLost`` if the seat is lost. Leaving the ``with`` block also checks this."""
         if not self.valid:
             raise LeaseLost(
                 f"{self._feature}: the seat that this task has borrowed is lost: {self._reason}.",

@@ -38,10 +38,10 @@ class Why(Enum):
     FOLDER = "folder"  #: a folder whose name ends in .ini
     CHANGED_SINCE = "changed-since"  #: somebody else has changed the file
     UNUSABLE = "unusable"  #: the content cannot be edited safely
-    SYSTEM = "system"  #: an error of the operating system
-    #: No answer within the path timeout. The file may still get written; undo checks that.
+    SYSTEM = "system"  #: an operating system error
+    #: No response within the path timeout. The file may still get written; undo checks that.
     SILENT = "silent"
-    UNTRIED = "untried"  #: not tried, since its machine or folder does not answer
+    UNTRIED = "untried"  #: not tried, since its machine or directory is unresponsive
     INTERRUPTED = "interrupted"  #: not written, since the run was interrupted
 
 
