@@ -27,7 +27,7 @@ from palserver.model.addresses import named
 from palserver.site.etcd_choice import MEMBER_FOLDER, SEATS_FILE
 from palserver.site.loaded_files import Files
 from palserver.site.served_memory import ServedMemory
-from palserver.site.server_memory import ServerMemory, list_lines, read_memory
+from palserver.site.server_memory import ServerMemory, list_lines, list_server_ids, read_memory
 from palserver.state.json_file import read_json
 from palserver.store import seat_file
 
@@ -102,12 +102,7 @@ def _list_last_served(folder: Path) -> set[str]:
 
 def _is_table_of(meta: dict[str, Any], files: Files) -> bool:
     """Whether the last master of a triad's table had the SERVER lines of these files."""
-    if not files.license.is_triad:
-        return False
-    # A single server need not load the etcd client.
-    from palserver.triad.configuration import presence_of
-
-    return {*meta.get("servers", ())} == {*presence_of(files).servers}
+    return {*meta.get("servers", ())} == {*list_server_ids(files.license.servers)}
 
 
 def _read_log(folder: Path) -> str:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import quote
 
 from palclient.licenses.file.hostid import normalize_hostid
 from palclient.licenses.file.server_lines import ServerLine
@@ -156,6 +157,23 @@ class ServerMemory:
 def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
     """Return the SERVER lines of a license, with this server's ``own`` line first."""
     return [Line.of(own), *(Line.of(each) for each in servers if each != own)]
+
+
+def list_server_ids(lines: Sequence[ServerLine]) -> list[str]:
+    """Return the IDs by which etcd and a triad's seat table name the servers of these lines.
+
+    An ID is the port and the host ID, such as ``27000@0a1b2c3d4e5f``. If two lines have the same
+    host ID, all IDs use host names instead.
+    """
+    # Administrators spell a host in several ways, so the host ID is the better name.
+    machines = [normalize_hostid(each.hostid) for each in lines]
+    if len(set(machines)) < len(lines):
+        machines = [each.host.lower() for each in lines]
+    places = [
+        f"{each.port or 0}@{quote(m, safe='')}" for each, m in zip(lines, machines, strict=True)
+    ]
+    # Lines that are still equal are told apart by a "+" for each earlier one.
+    return [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
 
 
 def read_memory(

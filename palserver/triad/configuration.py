@@ -12,10 +12,9 @@ import re
 import ssl
 from dataclasses import replace
 from pathlib import Path
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 from palclient.errors import ConfigError
-from palclient.licenses.file.hostid import normalize_hostid
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import DEFAULT_SILENCE_S, ServerLine
 from palclient.text.decoding import decode, split_text
@@ -26,6 +25,7 @@ from palserver.model import timing
 from palserver.model.addresses import is_loopback
 from palserver.site.loaded_files import Files, read_files
 from palserver.site.machine import host_of
+from palserver.site.server_memory import list_server_ids
 from palserver.site.settings import DEFAULT_TTL_S, KEY_FILE, Settings
 from palserver.site.tls import (
     RenewableContext,
@@ -98,23 +98,11 @@ def compared_ttl_s(settings: Settings, license_file: LicenseFile) -> float:
 def presence_of(files: Files, name: str = "", digests: str = "") -> Presence:
     """Return the description of this server that it publishes in etcd for the other two.
 
-    It includes an id for each of the three servers, made of the port and host ID on its SERVER
-    line, such as ``27000@0a1b2c3d4e5f``. If two lines have the same host ID, all ids use host names
-    instead.
-
     ``name`` is this server's ``port@host``. ``digests`` are hashes of its settings, license and
     options file, by which the servers notice that their files differ.
     """
     lines = files.license.servers
-    # Administrators spell a host in several ways, so the host ID is the better name.
-    machines = [normalize_hostid(each.hostid) for each in lines]
-    if len(set(machines)) < len(lines):
-        machines = [each.host.lower() for each in lines]
-    places = [
-        f"{each.port or 0}@{quote(m, safe='')}" for each, m in zip(lines, machines, strict=True)
-    ]
-    # Lines that are still equal are told apart by a "+" for each earlier one.
-    servers = [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
+    servers = list_server_ids(lines)
     by_host = sorted(zip([(e.host.lower(), e.port or 0) for e in lines], servers, strict=True))
     return Presence(
         server=servers[lines.index(files.server)],

@@ -41,6 +41,7 @@ def test_a_server_that_has_only_waited_continues_to_wait(site):
         site.stop()
         assert site.start().take("a") == "no-quorum"
         assert site.statuses[0]["node"] in site.body["detail"]
+        assert site.node.gives_way_to == [each["node"] for each in site.statuses]
     site.statuses = []
     site.wait(LINGER_S)
     site.run(site.admin.former.look())

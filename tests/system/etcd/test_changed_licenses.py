@@ -69,10 +69,10 @@ def wait_until_master(node):
     wait_until(lambda: node.seen().get("state") == "master", "it serves", LIMIT_S)
 
 
-def test_a_license_for_one_on_the_primary_of_a_triad_of_the_last_release(triad):
+def test_a_license_for_one_on_the_primary_of_a_triad_of_0_5_0(triad):
     """The state folder and the partners are of that release. The way back loses nothing."""
     first, second, third = triad.nodes
-    run_with(released(RELEASES[-1]), *triad.nodes)
+    run_with(released("4c794396"), *triad.nodes)
     triad.start()
     wait_until_whole(triad)
     returned, kept = triad.take().body, triad.take().body

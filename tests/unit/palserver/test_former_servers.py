@@ -240,6 +240,13 @@ def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partn
         assert (site.renew("a"), site.node.about()["term"]) == (["a"], expected)
 
 
+def test_it_never_shares_its_term_with_a_former_master(site, partners):
+    partners.answers = []
+    term = site.start().node.about()["term"]
+    partners.answer(status(B, [B], master=B, term=term))
+    assert (site.take("a"), site.node.about()["term"] > term) == (201, True)
+
+
 def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
     site.start().stop()
     assert not (site.settings.state_dir / "served.json").exists()
