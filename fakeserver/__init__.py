@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
+def _import_name(name: str) -> Any:
     """Import public names on first use, because a node process needs none of them."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
@@ -51,6 +51,11 @@ def __getattr__(name: str) -> Any:
     from fakeserver import triad
 
     return getattr(triad, name)
+
+
+# Hidden from type checkers, which would otherwise accept any misspelled name.
+if not TYPE_CHECKING:
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:

@@ -29,6 +29,18 @@ POLL_S = 0.005  # an eightieth of the default failover time
 SETTLE_S = 0.05  # A command may wait this long for a node to settle; others wait for it.
 
 
+class _DefaultWait(float):
+    """Distinguishes the default timeout from an equal one that the caller has passed."""
+
+
+DEFAULT_WAIT_S: float = _DefaultWait(5.0)
+
+
+def resolve_wait_s(timeout: float, node: FakeNode) -> float:
+    """Return the seconds to wait. pytest's ``--triad-heartbeat`` scales only the default."""
+    return timeout * node._wait_scale if timeout is DEFAULT_WAIT_S else timeout  # noqa: SLF001
+
+
 class FakeNode(FaultMethods):
     """One node of a ``FakeTriad``.
 
@@ -50,6 +62,7 @@ class FakeNode(FaultMethods):
         self._credentials = credentials
         self._faults: tuple[Fault, ...] = ()
         self._is_stopping = False
+        self._wait_scale = 1.0
         self.role = process.settings.role
         self.host, self.port = process.settings.address
 
@@ -244,8 +257,9 @@ class FakeNode(FaultMethods):
         elif self._process.is_running:
             self._process.execute("reload_options")
 
-    def wait_down(self, timeout: float = 5.0) -> None:
+    def wait_down(self, timeout: float = DEFAULT_WAIT_S) -> None:
         """Wait until the process has ended by itself. Raises FakeTriadError on a timeout."""
+        timeout = resolve_wait_s(timeout, self)
         deadline = now_s() + timeout
         while self._process.is_running:
             if now_s() > deadline:

@@ -13,7 +13,15 @@ from typing import Any, Literal, Self
 
 from fakeserver.backends.launcher import TriadLauncher
 from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, plan_triad
-from fakeserver.fake_node import POLL_S, SETTLE_S, FakeNode, is_serving, newest_master
+from fakeserver.fake_node import (
+    DEFAULT_WAIT_S,
+    POLL_S,
+    SETTLE_S,
+    FakeNode,
+    is_serving,
+    newest_master,
+    resolve_wait_s,
+)
 from fakeserver.faults.catalog import read_fault, with_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
@@ -341,11 +349,11 @@ class FakeTriad:
         written.write_text(text, encoding="utf-8", newline="")
         return written
 
-    def wait_for_master(self, timeout: float = 5.0) -> FakeNode:
+    def wait_for_master(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
         """Wait until a node serves, and return it. Raises NotServing after ``timeout`` seconds."""
         return self._wait(self._master, timeout, "No node serves")
 
-    def wait_until_serving(self, timeout: float = 5.0) -> FakeNode:
+    def wait_until_serving(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
         """Wait until a node serves and all other running nodes follow it. Return the master.
 
         From then on the triad survives the loss of a node. Raises NotServing if this did not happen
@@ -363,6 +371,7 @@ class FakeTriad:
         settled: bool = False,
     ) -> FakeNode:
         """Poll until ``find`` returns a node. With ``settled``, all nodes must serve or follow."""
+        timeout = resolve_wait_s(timeout, self.primary)
         deadline = now_s() + timeout
         while True:
             if settled and self._launcher is not None and self.is_open:

@@ -15,6 +15,7 @@ PROGRAM = ROOT / "tests" / "project" / "typed" / "application.py"
 LIMIT_S = 120.0
 
 WRONG = """
+from fakeserver import FakeTirad
 from palclient import checkout, Client
 with checkout("X", wait="long") as lease:
     lease.valid = True
@@ -67,4 +68,5 @@ def test_a_users_program_passes_strict_type_checks(checker: list[str], tmp_path:
     wrong.write_text(WRONG, "utf-8")
     code, words = run_checker(checker, wrong)
     assert code == 1
-    assert words.count("error") >= 4
+    assert words.count("error") >= 5
+    assert "FakeTirad" in words

@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import subprocess
 import sys
+import threading
 import tomllib
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from importlib import metadata
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,12 +23,13 @@ from typing import Any
 
 import pytest
 
-from fakeserver import FakeTriad, pytest_plugin
-from fakeserver.pytest_plugin import CACHE_LIMIT, TriadCache, settings_of
-from palclient import Client
+from fakeserver import FakeTriad
+from fakeserver.fixtures.cache import CACHE_LIMIT, RETIRED_LIMIT, TriadCache
+from palclient import Client, pytest_plugin
+from palclient.pytest_plugin import settings_of
 from tests.compat.releases import home
 from tests.support.fake_requests import in_use, take_seat
-from tests.support.processes import own_temporary_folder
+from tests.support.processes import Child, own_temporary_folder, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -37,7 +42,7 @@ import json, sys
 sys.path.insert(0, sys.argv[1])
 import pytest
 before = set(sys.modules)
-import fakeserver.pytest_plugin
+import palclient.pytest_plugin
 print(json.dumps(sorted(set(sys.modules) - before)))
 """
 
@@ -64,7 +69,11 @@ def cache() -> Iterator[TriadCache]:
 
 
 def run_suite(
-    folder: Path, *options: str, limit_s: float = LIMIT_S, **variables: str
+    folder: Path,
+    *options: str,
+    limit_s: float = LIMIT_S,
+    plugins: tuple[str, ...] = ("fakeserver",),
+    **variables: str,
 ) -> subprocess.CompletedProcess[str]:
     """Run pytest in a folder with our plugin only, found by its entry point."""
     command = [
@@ -72,8 +81,7 @@ def run_suite(
         "-m",
         "pytest",
         "-q",
-        "-p",
-        "fakeserver",
+        *(f"-p{name}" for name in plugins),
         "-p",
         "no:cacheprovider",
         "--rootdir",
@@ -106,7 +114,7 @@ def test_importing_the_plugin_loads_nothing_heavy() -> None:
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
-    assert json.loads(done.stdout) == ["fakeserver", "fakeserver.pytest_plugin"]
+    assert json.loads(done.stdout) == ["palclient", "palclient.pytest_plugin"]
 
 
 def test_pytest_finds_the_plugin_by_its_entry_point() -> None:
@@ -266,3 +274,188 @@ def test_the_borrowed_seats_of_the_developer_are_left_alone(tmp_path, monkeypatc
     (tmp_path / "test_it.py").write_text(AWAY, encoding="utf-8")
     done = run_suite(tmp_path, **home(tmp_path))
     assert "3 passed" in done.stdout, done.stdout
+
+
+# --- loading --------------------------------------------------------------------------------------
+
+USES_TRIAD = """
+import pytest
+
+@pytest.mark.triad(features={"X": 1}, in_process=True)
+def test_it(triad, triad_ini):
+    assert triad.ttl_s > 10
+"""
+OLD_MODULE = "fakeserver.pytest_plugin"
+
+
+@pytest.mark.real
+@pytest.mark.parametrize(
+    "plugins, in_conftest",
+    [
+        ((OLD_MODULE,), []),
+        ((OLD_MODULE, "fakeserver"), []),
+        (("no:fakeserver", OLD_MODULE), []),
+        ((), [OLD_MODULE]),
+        (("fakeserver",), [OLD_MODULE, "fakeserver"]),
+    ],
+)
+def test_the_old_module_still_loads_the_plugin(tmp_path, plugins, in_conftest):
+    (tmp_path / "conftest.py").write_text(f"pytest_plugins = {in_conftest}")
+    (tmp_path / "test_it.py").write_text(USES_TRIAD)
+    done = run_suite(tmp_path, "-Werror", "--triad-heartbeat=2", plugins=plugins)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("folder", [".", "tests"])
+def test_a_project_may_have_its_own_fakeserver(tmp_path, folder):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / folder / "fakeserver.py").write_text("Server = 1")
+    (tmp_path / "tests" / "test_it.py").write_text(
+        f"from fakeserver import Server\ndef test_own(): assert Server\n{USES_TRIAD}"
+    )
+    done = run_suite(tmp_path)
+    assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
+    assert "fakeserver.py hides the fakeserver package" in done.stdout
+
+
+# --- isolation ------------------------------------------------------------------------------------
+
+ONE_SEAT = {"features": {"X": 1}, "heartbeat_s": 10.0}
+WORKER = """
+import palclient
+lease = palclient.checkout("X", servers=input(), timeout=45)
+print("holding", flush=True)
+input()
+lease.checkin()
+print("done", flush=True)
+input()
+"""
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="lists processes through /proc")
+
+
+@pytest.mark.real
+def test_a_leaked_lease_is_checked_in_and_nothing_else_is_touched(cache):
+    other = cache.fresh(ONE_SEAT | {"in_process": True})
+    with Client(other.servername) as elsewhere:
+        with cache.use(ONE_SEAT, 1.0) as test:
+            client = Client(test.triad.servername)
+            leaked, unrelated = client.checkout("X"), elsewhere.checkout("X")
+        with client:
+            assert (leaked.valid, unrelated.valid) == (False, True)
+            assert cache.fresh(ONE_SEAT) is test.triad
+            client.checkout("X").checkin()
+
+
+@pytest.mark.real
+def test_a_queued_request_stays_with_its_own_triad(cache):
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        pool.submit(int).result()  # the thread is older than the test
+        with cache.use(ONE_SEAT, 1.0) as test:
+            test.triad.fill("X")
+            client = stack.enter_context(Client(test.triad.servername))
+            events = []
+            request = pool.submit(client.checkout, "X", wait=None, on_event=events.append)
+            wait_until(lambda: bool(events), "the request is queued")
+        assert not request.done()
+        assert cache.fresh(ONE_SEAT).servername != test.triad.servername
+
+
+@linux_only
+@pytest.mark.real
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_child_that_has_not_connected_yet_prevents_reuse_while_it_runs(cache, is_stopped):
+    with cache.use(ONE_SEAT, 1.0) as test:
+        child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={})
+    with child:
+        if is_stopped:
+            child.communicate(timeout=LIMIT_S)
+        assert (cache.fresh(ONE_SEAT) is test.triad) is is_stopped
+        assert (child.poll() is not None) is is_stopped
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("checks_in", [False, True])
+def test_an_older_process_prevents_reuse_unless_it_has_checked_in(cache, checks_in):
+    with Child(WORKER) as worker:
+        with cache.use(ONE_SEAT, 1.0) as test:
+            worker.send_line(test.triad.servername)
+            worker.wait_for("holding")
+            if checks_in:
+                worker.send_line()
+            last = "IN" if checks_in else "OUT"
+            wait_until(lambda: test.triad.report()[-1]["event"] == last, "it is logged")
+            for node in test.triad.nodes:
+                node.kill()
+        assert (cache.fresh(ONE_SEAT) is test.triad) is checks_in
+
+
+@linux_only
+@pytest.mark.real
+def test_retired_triads_are_bounded_and_keep_their_ports(cache):
+    triads, finished = [], threading.Event()
+    for _ in range(RETIRED_LIMIT + 2):
+        with cache.use(ONE_SEAT | {"in_process": True}, 1.0) as test:
+            threading.Thread(target=finished.wait, args=(LIMIT_S,), daemon=True).start()
+            triads.append(test.triad)
+    finished.set()
+    assert [triad.is_open for triad in triads] == [False] + [True] * (RETIRED_LIMIT + 1)
+    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+        other.bind((triads[0].primary.host, triads[0].primary.port))
+
+
+# --- slow machines --------------------------------------------------------------------------------
+
+SCALED = """
+import itertools, pytest
+from fakeserver import NotServing
+
+def check_wait(triad, monkeypatch, expected, *timeout):
+    monkeypatch.setattr("fakeserver.triad.now_s", itertools.count(0, 1000).__next__)
+    with pytest.raises(NotServing, match=f"after {expected} s"):
+        triad.wait_for_master(*timeout)
+
+pytestmark = pytest.mark.triad(features={"X": 1}, start=())
+
+def test_option(triad, monkeypatch):
+    assert triad.ttl_s > 10
+    check_wait(triad, monkeypatch, 100)
+    check_wait(triad, monkeypatch, 5, 5.0)
+
+@pytest.mark.triad(ttl_s=2)
+def test_marker(triad, monkeypatch):
+    assert triad.ttl_s == 2
+    check_wait(triad, monkeypatch, 5)
+"""
+STALLING = """
+import pytest
+from fakeserver.fixtures import stalls
+
+pytestmark = pytest.mark.triad(features={"X": 1}, start=())
+
+def test_without_stall(triad):
+    assert False
+
+def test_with_stall(triad, monkeypatch):
+    monkeypatch.setattr(stalls, "now_s", lambda real=stalls.now_s: real() + 1000)
+    assert False
+"""
+
+
+@pytest.mark.real
+def test_the_heartbeat_option_scales_the_defaults_unless_a_marker_sets_the_timing(tmp_path):
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntriad_heartbeat = 2\n")
+    (tmp_path / "test_it.py").write_text(SCALED)
+    done = run_suite(tmp_path)
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    done = run_suite(tmp_path, "--triad-heartbeat=nan")
+    assert "--triad-heartbeat must be a number of seconds above 0, got 'nan'" in done.stderr
+
+
+@pytest.mark.real
+def test_only_a_failure_after_a_stall_names_the_option(tmp_path):
+    (tmp_path / "test_it.py").write_text(STALLING)
+    done = run_suite(tmp_path, "--triad-heartbeat=20", "--show-capture=no")
+    before, _, after = done.stdout.partition("_ test_with_stall _")
+    assert "stalled" not in before
+    assert re.search(r"stalled for .*\n.*--triad-heartbeat", after), done.stdout

@@ -52,7 +52,7 @@ def test_the_wheel_contains_nothing_else(plain: Installed) -> None:
 
 
 def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -> None:
-    """Only ``palclient.qt`` and the integrations need more."""
+    """Only ``palclient.qt``, the pytest plugin and the integrations need more."""
     names = plain.python("""
         import importlib, palclient, pkgutil, sys
         foreign = ".platforms.posix" if sys.platform == "win32" else ".platforms.windows."
@@ -65,6 +65,8 @@ def test_every_module_of_the_client_imports_without_an_extra(plain: Installed) -
             except palclient.ConfigError as error:
                 assert "needs Qt" in str(error), error
             except ModuleNotFoundError as error:
+                if (module.name, error.name) == ("palclient.pytest_plugin", "pytest"):
+                    continue
                 assert module.name.startswith("palclient.integrations."), module.name
                 assert error.name in {"dask", "distributed", "ray"}, error
             print(module.name)
