@@ -1,4 +1,4 @@
-"""One node of a fake triad, as tests use it: state, process control and faults."""
+"""The test interface to a fake node: state, process control and faults."""
 
 from __future__ import annotations
 
@@ -44,11 +44,11 @@ def resolve_wait_s(timeout: float, node: FakeNode) -> float:
 class FakeNode(FaultMethods):
     """One node of a ``FakeTriad``.
 
-    Faults are methods of ``FaultMethods``, such as ``latency(0.2)`` or ``down()``. A fault has
-    taken effect when the call returns, and lasts until ``heal``.
+    Inject faults with the methods of ``FaultMethods``, such as ``latency(0.2)`` or ``down()``. A
+    fault has taken effect when the call returns, and lasts until ``heal``.
 
     Faults apply to clients and to other nodes, unless ``clients_only=True``. If the node is down or
-    frozen, they start when it runs again. A setting out of range raises ValueError.
+    frozen, they start when it runs again. An out-of-range setting raises ValueError.
     """
 
     def __init__(
@@ -78,20 +78,20 @@ class FakeNode(FaultMethods):
 
     @property
     def pid(self) -> int | None:
-        """The process id; None while the node is down."""
+        """The process ID, or None while the node is down."""
         return self._process.pid
 
     @property
     def folder(self) -> Path:
-        """The folder with the node's state and logs."""
+        """The directory for the node's state and logs."""
         return Path(self._process.settings.folder)
 
     @property
     def state(self) -> str:
-        """The true state of the node, even if faults hide it from clients.
+        """The node's actual state, even if faults hide it from clients.
 
-        ``down`` (no process), ``frozen`` (a process that does not answer), or a state of the
-        protocol: ``starting``, ``no_quorum``, ``electing``, ``standby``, ``master``.
+        ``down`` (no process), ``frozen`` (an unresponsive process), or a protocol state:
+        ``starting``, ``no_quorum``, ``electing``, ``standby``, ``master``.
         """
         status = self.inside("/v1/status")
         if status is None:
@@ -100,12 +100,12 @@ class FakeNode(FaultMethods):
 
     @property
     def is_master(self) -> bool:
-        """Whether the node really serves."""
+        """Whether the node is actually serving as the master."""
         return is_serving(self.inside("/v1/status") or {})
 
     @property
     def term(self) -> int | None:
-        """The true term of the node; None while it is down or frozen."""
+        """The node's actual term, or None while it is down or frozen."""
         status = self.inside("/v1/status")
         return None if status is None or "state" not in status else int(status["term"])
 
@@ -116,7 +116,7 @@ class FakeNode(FaultMethods):
 
     @property
     def is_running(self) -> bool:
-        """Whether there is a process, even a frozen one."""
+        """Whether the node's process exists, even if it is frozen."""
         return self._process.is_running
 
     @property
@@ -125,12 +125,12 @@ class FakeNode(FaultMethods):
         return self._process.is_paused
 
     def status(self, *, timeout: float = ASK_LIMIT_S) -> dict[str, Any] | None:
-        """Return the node's status, or None without a valid one in ``timeout`` seconds."""
+        """Return the node's status, or None if no valid one arrives within ``timeout`` seconds."""
         status = self.get("/v1/status", timeout=timeout)
         return status if isinstance(status, dict) and "state" in status else None
 
     def get(self, path: str, *, timeout: float = ASK_LIMIT_S) -> dict[str, Any] | None:
-        """Return the JSON body of a GET, or None without an answer in ``timeout`` seconds."""
+        """Send a GET request and return its JSON body, or None after ``timeout`` seconds."""
         if not self._process.is_running or self._process.is_paused:
             return None
         context = peer_context(self._process.settings)
@@ -152,9 +152,9 @@ class FakeNode(FaultMethods):
         return body
 
     def inside(self, path: str, *, as_owner: bool = False) -> dict[str, Any] | None:
-        """Like ``get``, but without the effect of faults. None while the node is down or frozen.
+        """Like ``get``, but bypass faults. Return None while the node is down or frozen.
 
-        The owner of the triad also gets what clients do not: the ids of checkouts.
+        The response includes checkout IDs, which are hidden from clients.
         """
         return self.looking_inside(path, as_owner=as_owner)()
 
@@ -184,7 +184,7 @@ class FakeNode(FaultMethods):
         return read_log_lines(self.folder)
 
     def report(self) -> tuple[dict[str, Any], ...]:
-        """Return the node's report log since its first start, one object for each line.
+        """Return the node's report log since its first start, one object per line.
 
         It contains what the node did for clients while it was master.
         """
@@ -192,7 +192,7 @@ class FakeNode(FaultMethods):
 
     @property
     def last_words(self) -> str:
-        """The node's error message if it ended by itself; empty otherwise."""
+        """The node's error message if it exited on its own, otherwise an empty string."""
         return self._process.last_words
 
     def entries(self) -> list[Entry]:
@@ -216,12 +216,12 @@ class FakeNode(FaultMethods):
         self._record("stopped")
 
     def restart(self) -> None:
-        """Start the node on the same port and state. Stop it first if it runs.
+        """Start the node with the same port and state, stopping it first if it is running.
 
-        On return, the node answers, but may not serve yet.
+        Blocks until the node responds, although it may not be serving yet.
 
-        Faults stay active, except for ``lose_reply`` and ``fail_at``, which end when they have been
-        played.
+        Faults stay active, except for ``lose_reply`` and ``fail_at``, which are cleared once they
+        have triggered.
         """
         if self._process.is_paused:
             self.kill()
@@ -232,12 +232,12 @@ class FakeNode(FaultMethods):
         self._process.wait_ready()
 
     def pause(self) -> None:
-        """Freeze the process (SIGSTOP). The port accepts connections, and nothing answers."""
+        """Freeze the process (SIGSTOP). The port accepts connections but never responds."""
         self._process.pause()
         self._record("paused")
 
     def resume(self) -> None:
-        """Resume a frozen process (SIGCONT). It first executes the commands sent meanwhile."""
+        """Resume a frozen process (SIGCONT). It first executes any pending commands."""
         if not self._process.is_paused:
             return
         numbers = [self._process.send("heal")]
@@ -248,7 +248,7 @@ class FakeNode(FaultMethods):
         self._record("resumed")
 
     def reread(self) -> None:
-        """Read the options file again. A frozen node does so when it resumes.
+        """Reload the options file. A frozen node does so when it resumes.
 
         Raises ValueError if the file cannot be read.
         """
@@ -258,7 +258,7 @@ class FakeNode(FaultMethods):
             self._process.execute("reload_options")
 
     def wait_down(self, timeout: float = DEFAULT_WAIT_S) -> None:
-        """Wait until the process has ended by itself. Raises FakeTriadError on a timeout."""
+        """Block until the process exits on its own. Raises FakeTriadError on timeout."""
         timeout = resolve_wait_s(timeout, self)
         deadline = now_s() + timeout
         while self._process.is_running:
@@ -269,11 +269,11 @@ class FakeNode(FaultMethods):
     # --- faults -----------------------------------------------------------------------------------
 
     def play(self, name: str, **settings: object) -> None:
-        """Play the fault of this name."""
+        """Inject a fault by name."""
         self.add(read_fault(name, settings))
 
     def add(self, new: Fault) -> None:
-        """Play a fault. It replaces an active fault of the same kind."""
+        """Inject a fault, replacing any active fault of the same kind."""
         # The round trip validates a fault that ``read_fault`` did not create.
         new = catalog.from_json(to_json(catalog.with_id(new, str(uuid.uuid4()))))
         self._credentials.issue(self._process.settings, new.behavior())
@@ -287,7 +287,7 @@ class FakeNode(FaultMethods):
         self._record(new.name, to_json(new)["settings"])
 
     def heal(self, name: str | None = None, detail: str = "") -> None:
-        """Remove the faults of this name; with None, remove all and resume a frozen process.
+        """Clear the named fault. With None, clear all faults and resume a frozen process.
 
         ``detail`` limits this to the faults of one feature or peer.
         """

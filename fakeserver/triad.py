@@ -43,43 +43,43 @@ class FakeTriad:
 
     Args:
         features: the number of seats for each feature.
-        license_file: a certificate license instead of ``features``: one file for all nodes, or
-            three, one for each machine. See docs/reference/license-file.md.
-        options_file: an options file with access rules, reservations and limits. Each node
-            reads it when it starts, and on ``reread``.
-        primary_is_master: whether the primary becomes master again when it returns. A license
-            file sets this itself.
-        heartbeat_s: seconds between heartbeats. All other times scale with it; a failover takes
-            3.95 heartbeats. With a license file, the real time for 20 s of its
+        license_file: a license file to use instead of ``features``. Pass one file for all nodes, or
+            one per node. See docs/reference/license-file.md.
+        options_file: an options file with access rules, reservations and limits. Each node reads it
+            when it starts, and on ``reread``.
+        primary_is_master: whether the primary becomes master again when it recovers. With a license
+            file, the file determines this.
+        heartbeat_s: seconds between heartbeats. All other timings scale with it; a failover takes
+            3.95 heartbeats. With a license file, the real time that represents 20 s of its
             HEARTBEAT_INTERVAL.
-        ttl_s: seconds that a lease lasts after a renewal; None for the minimum that outlasts a
-            failover.
-        in_process: run the nodes on one thread of this process. They start within milliseconds, and
-            fail like processes, but end with this process.
-        grants: whether a new master knows all grants, or ("flexnet") starts empty and grants at
-            once, like FLEXnet.
-        ports: one for each node, in role order; None for free ones, or those of the license file.
-        hosts: a loopback address for each node; None for 127.0.0.1, or with a license file for
-            127.0.0.1, .2 and .3.
+        ttl_s: the lease TTL in seconds. Defaults to the minimum that survives a failover.
+        in_process: run the nodes on one thread of this process. They start within milliseconds and
+            simulate process failures, but stop when this process exits.
+        grants: whether a new master inherits all grants, or ("flexnet") starts empty and grants
+            seats immediately, like FLEXnet.
+        ports: one port per node, in role order. Defaults to free ports, or the license file's.
+        hosts: a loopback address for each node. Defaults to 127.0.0.1, or to 127.0.0.1, .2 and .3
+            with a license file.
         hostids: with a license file, the host IDs of the three machines in the order of its SERVER
-            lines; None for those in the file.
-        start: the roles to start at once, in this order; ``restart()`` starts the others.
-        state_dir: a folder for state and logs, which is kept and can be used again; None for a
-            temporary folder.
-        fsync: whether records survive a power cut.
-        signed: whether the nodes sign their replies. ``publisher_keys`` is what a client checks.
-        tls: whether the nodes speak TLS, with certificates of a test authority, ``ca_file``. Needs
-            the package trustme.
-        access_key: what clients need, as with ``palserver run --access-keys``; None for no key.
+            lines. Defaults to the IDs in the file.
+        start: the roles to start immediately, in this order; ``restart()`` starts the others.
+        state_dir: a persistent, reusable directory for state and logs. Defaults to a temporary
+            directory.
+        fsync: whether records survive a power failure.
+        signed: whether the nodes sign their responses. Clients verify them with ``publisher_keys``.
+        tls: whether the nodes use TLS, with certificates from a test CA (``ca_file``). Requires
+            trustme.
+        access_key: the key that clients must send, as with ``palserver run --access-keys``; None
+            for no key.
 
     Raises:
         ValueError: an argument is out of range, ``ttl_s`` is too short for ``heartbeat_s``, or a
             license file cannot be read.
         FakeTriadError: the SERVER lines of a license file do not define a triad.
 
-    Entering the block starts the nodes, and waits until each answers, but not until one serves. If
-    a node refuses to start, this raises FakeTriadError with the node's own message. Leaving the
-    block kills all processes, even frozen ones.
+    Entering the block starts the nodes and blocks until they all respond, but does not wait for a
+    master. If a node refuses to start, this raises FakeTriadError with the node's own message.
+    Leaving the block kills all processes, even frozen ones.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class FakeTriad:
         self.close()
 
     def close(self) -> None:
-        """Kill all nodes, like the end of the ``with`` block."""
+        """Kill all nodes. Equivalent to leaving the ``with`` block."""
         if self._close is not None:
             self._close()
 
@@ -185,12 +185,12 @@ class FakeTriad:
 
     @property
     def servername(self) -> str:
-        """The value of SERVERNAME that names this triad."""
+        """The SERVERNAME value for this triad."""
         return ",".join(node.endpoint for node in self.nodes)
 
     @property
     def publisher_keys(self) -> tuple[str, ...]:
-        """The keys for ``checkout(publisher_keys=...)``; none unless the triad is ``signed``."""
+        """The keys for ``checkout(publisher_keys=...)``; empty unless the triad is ``signed``."""
         return () if self._launcher is None else self._launcher.credentials.publisher_keys
 
     @property
@@ -201,15 +201,15 @@ class FakeTriad:
 
     @property
     def features(self) -> Mapping[str, int]:
-        """The seats of each feature, in the order of the usage report.
+        """The seat count for each feature, in usage report order.
 
-        They include those of license lines that have expired or not begun.
+        Includes license lines that have expired or are not yet valid.
         """
         return self._plan.features
 
     @property
     def ttl_s(self) -> float:
-        """How long a lease lasts after a renewal, in seconds."""
+        """The lease TTL in seconds."""
         return self._plan.ttl_s
 
     @property
@@ -230,9 +230,9 @@ class FakeTriad:
         return tuple(sorted(new, key=lambda line: line["at_s"]))
 
     def status(self) -> dict[str, dict[str, Any]]:
-        """Return each node's answer to ``GET /v1/status``, by role.
+        """Return each node's response to ``GET /v1/status``, by role.
 
-        If a node does not answer, only its ``state`` is given: ``down`` or ``frozen``.
+        If a node does not respond, only its ``state`` is given: ``down`` or ``frozen``.
         """
         return {
             node.role: node.status() or {"role": node.role, "state": node.state}
@@ -240,9 +240,10 @@ class FakeTriad:
         }
 
     def usage(self) -> dict[str, Any]:
-        """Return the master's answers to ``GET /v1/usage``, all pages as one.
+        """Return the master's response to ``GET /v1/usage``, with all pages merged.
 
-        They include checkout ids, which clients do not see. Raises NotServing without a master.
+        Includes checkout IDs, which are hidden from clients. Raises NotServing if there is no
+        master.
         """
         usage = page = self.usage_page(0)
         while "next" in page:
@@ -257,7 +258,7 @@ class FakeTriad:
         return {name: value for name, value in usage.items() if name != "next"}
 
     def usage_page(self, after: int) -> dict[str, Any]:
-        """Return one answer of the master to ``GET /v1/usage``; ``after`` as in the protocol."""
+        """Return one page of ``GET /v1/usage``. ``after`` is the protocol's pagination cursor."""
         master = self._master()
         page = None if master is None else master.inside(f"/v1/usage?after={after}", as_owner=True)
         if page is None or "features" not in page:
@@ -265,7 +266,7 @@ class FakeTriad:
         return page
 
     def node(self, role: str) -> FakeNode:
-        """Return the node of this role. Raises ValueError if there is no such role."""
+        """Return the node with this role. Raises ValueError if there is no such role."""
         if role not in ROLES:
             raise ValueError(f"There is no {role!r:.60} in a triad; there are {', '.join(ROLES)}.")
         return self.nodes[ROLES.index(role)]
@@ -279,12 +280,12 @@ class FakeTriad:
         second.add(Partition(peer=a, outward=not one_way))
 
     def mend(self, a: str, b: str) -> None:
-        """Restore the link between the nodes of these roles."""
+        """Restore the link between the nodes with these roles."""
         self.node(a).heal("partition", b)
         self.node(b).heal("partition", a)
 
     def isolate(self, role: str) -> None:
-        """Cut both links of this node. Clients still reach it."""
+        """Disconnect a node from both of its peers. Clients can still reach it."""
         for other in ROLES:
             if other != role:
                 self.partition(role, other)
@@ -294,11 +295,11 @@ class FakeTriad:
         self.play("fill", feature=feature)
 
     def expire(self, feature: str) -> None:
-        """Let the license of a feature expire now. Leases that are held stay valid."""
+        """Expire a feature's license immediately. Existing leases remain valid."""
         self.play("expire", feature=feature)
 
     def play(self, name: str, **settings: object) -> None:
-        """Play the fault of this name at all three nodes, so that it lasts through a failover."""
+        """Inject the named fault on all three nodes, so that it persists across a failover."""
         fault = with_id(read_fault(name, settings), str(uuid.uuid4()))
         for node in self.nodes:
             node.add(fault)
@@ -309,10 +310,10 @@ class FakeTriad:
             node.heal()
 
     def reset(self) -> None:
-        """Return to the initial state without new processes: no faults, seats or journal.
+        """Clear all faults, seats and journal entries, reusing the running processes.
 
-        The cluster stays the same, in a higher term. Nodes of ``start`` that are down are started.
-        On return, a node serves.
+        The cluster keeps its ID and moves to a higher term. Any nodes in ``start`` that are down
+        are restarted. Blocks until there is a master.
         """
         assert self._launcher is not None
         for node in self.nodes:
@@ -323,13 +324,13 @@ class FakeTriad:
     def reread(self) -> None:
         """Make all running nodes reload the options file. A frozen node does so when it resumes.
 
-        Raises ValueError if the file cannot be read. The previous options stay in force.
+        Raises ValueError if the file cannot be read. The previous options remain in effect.
         """
         for node in self.nodes:
             node.reread()
 
     def write_ini(self, path: str | os.PathLike[str]) -> Path:
-        """Write an INI file whose SERVERNAME is this triad's, with its TLS settings."""
+        """Write an INI file with this triad's SERVERNAME and TLS settings."""
         written = Path(path)
         tls = f"TLS=yes\nCAFILE={self.ca_file}\n" if self.ca_file else ""
         key = f"{INI_KEY}={self._access_key}\n" if self._access_key else ""
@@ -350,13 +351,13 @@ class FakeTriad:
         return written
 
     def wait_for_master(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
-        """Wait until a node serves, and return it. Raises NotServing after ``timeout`` seconds."""
+        """Wait for a master and return it. Raises NotServing after ``timeout`` seconds."""
         return self._wait(self._master, timeout, "No node serves")
 
     def wait_until_serving(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
-        """Wait until a node serves and all other running nodes follow it. Return the master.
+        """Block until there is a master and all other running nodes follow it. Return the master.
 
-        From then on the triad survives the loss of a node. Raises NotServing if this did not happen
+        The triad can then survive the loss of a node. Raises NotServing if this does not happen
         within ``timeout`` seconds.
         """
         failure = "No node serves with all running nodes following it"

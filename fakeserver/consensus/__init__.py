@@ -1,4 +1,4 @@
-"""Who may be master, and what all nodes agree on. Pure.
+"""Master election and replication, without I/O.
 
 Belongs here: elections, votes, replication, failure detection, what must be on disk before an
 answer. Does not: seats and queues (`licensing`), timers and sockets (`runtime`).

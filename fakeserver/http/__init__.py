@@ -1,4 +1,4 @@
-"""HTTP of a node: its server, and its client for other nodes.
+"""A node's HTTP server and peer client.
 
 Belongs here: bytes, connections, ports.
 Does not: the handling of a request (`node`), faults (`faults`).

@@ -1,4 +1,4 @@
-"""The page of the control port: one HTML file, and the updates it gets while it is open.
+"""The dashboard: a single HTML page and its live updates.
 
 Belongs here: what the page shows. Does not: its server (`control_api`). The page loads nothing from
 elsewhere. Its policy allows only its own script and style, and no HTML that is made from text.

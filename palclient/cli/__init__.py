@@ -1,4 +1,4 @@
-"""The command line: one file per command. Nothing else in palclient prints.
+"""The command-line interface, one module per command. Nothing else in palclient prints.
 
 Belongs here: options, output and exit codes.
 Does not: what a program can also do through the library (`client`, `diagnosis`, `redirect`).

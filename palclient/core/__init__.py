@@ -1,4 +1,4 @@
-"""Decide which server to ask, what an answer means, when to renew, whether a lease is held.
+"""Server selection, response handling, renewal scheduling and lease state.
 
 Pure functions and flows, which take clock readings, random numbers and replies as arguments.
 No sockets, files, threads, clocks or logs; `tests/project/test_architecture.py` checks this.

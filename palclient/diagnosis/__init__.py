@@ -1,4 +1,4 @@
-"""One diagnosis of everything that a checkout needs.
+"""The diagnostic checks behind ``palclient doctor``.
 
 Belongs here: the checks, the facts that they judge, the bundle for a support request.
 Does not: how a terminal shows them (`cli`).

@@ -1,5 +1,17 @@
-"""The INI file and SERVERNAME, and the other settings that tell a client how to reach a server.
+"""Parsers for INI files, SERVERNAME and the other connection settings.
 
-These modules parse, check and write text, with the standard library only. `config` decides which
-file is read.
+These modules parse, validate and write text using only the standard library. `config` decides which
+file to read.
+
+    servername.py        the SERVERNAME grammar, which alone decides what is valid
+    servername_hints.py  explanations and suggested fixes for invalid values
+    ini.py               read INI files as Windows does, and edit a value in place
+    ini_damage.py        detect a file whose contents were lost in a crash
+    ini_settings.py      find security and proxy settings that have no effect
+    ini_guesses.py       match misspelled keys to TLS, CAFILE or PROXY
+    access_key.py        select the effective access key
+    proxy.py             parse a proxy URL
+    proxy_settings.py    select the effective proxy
+    search_path.py       FLEXnet's ``VENDOR_LICENSE_FILE`` search path
+    registry_names.py    FLEXnet's registry locations, and ``.reg`` files that set them
 """

@@ -1,4 +1,4 @@
-"""Seats in clusters: one module for each engine, which imports that engine.
+"""Compute cluster integrations. Each module imports only its own framework.
 
 Import only the module of the engine that you use. ``docs/howto/clusters.md`` has recipes, also for
 engines that need no module.

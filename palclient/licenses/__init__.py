@@ -1,4 +1,4 @@
-"""License and options files, and the rules that say what they license on a given day.
+"""Parsers for license and options files, and the rules for what is licensed on a given day.
 
 Clients and servers share these modules. Who is granted a seat is decided in `palserver.licensing`.
 

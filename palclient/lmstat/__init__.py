@@ -1,1 +1,1 @@
-"""Read the report that FLEXnet's ``lmutil lmstat`` prints."""
+"""A parser for the output of FLEXnet's ``lmutil lmstat``."""

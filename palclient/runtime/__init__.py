@@ -1,5 +1,20 @@
-"""Threads, event loops, signals and the end of the process: what drives the flows of `core`.
+"""The threads, event loops, signal handlers and exit hooks that drive the flows in `core`.
 
-Belongs here: whatever starts a thread, waits, or hooks into the process.
-Does not: knowledge of licenses or of the triad (`core`), HTTP (`transport`).
+Code that starts a thread, waits or hooks into the process belongs here. Licensing and triad logic
+is in `core`, and HTTP is in `transport`. Start with ``flow_run.py``. The three runners listed after
+it differ only in how they wait.
+
+    flow_run.py             step a flow: start and cancel its calls, and feed it their results
+    threads.py              run one flow on the calling thread
+    thread_loop.py          run many flows on one thread
+    event_loop.py           run a flow in the asyncio task that awaits it
+    renewal_thread.py       the daemon thread that renews a client's leases
+    background.py           move a blocking call to a thread
+    polling.py              poll for changes that send no notification
+    event_dispatch.py       deliver events to listeners on a separate thread
+    loop_event_dispatch.py  deliver events on asyncio loops
+    process_exit.py         release seats at exit, and reset state after a fork
+    signals.py              release seats when a signal terminates the process
+    parent_check.py         detect that a pool worker's parent has died
+    reentry.py              detect reentrant calls from finalizers and signal handlers
 """

@@ -1,1 +1,1 @@
-"""What all readers of files share: bytes to text, keys and certificates, and diagnostics."""
+"""Helpers for file parsers: text decoding, keys and certificates, and diagnostics."""

@@ -1,4 +1,4 @@
-"""Calls through httpx: over palclient's own connections, or a transport of the application.
+"""HTTP requests through httpx, over palclient's connections or an application's transport.
 
 Belongs here: connections, proxies, host names, the threads that wait for them, errors of the
 system. Does not: what a request asks (`core`), running flows (`runtime`).

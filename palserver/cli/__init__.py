@@ -1,4 +1,4 @@
-"""The command line: one file per command. Exit codes and ``--json`` are those of palclient."""
+"""The command-line interface, one module per command. Exit codes and ``--json`` match palclient."""
 
 from __future__ import annotations
 

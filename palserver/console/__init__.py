@@ -1,1 +1,1 @@
-"""The administrator's pages in a browser: rendered here, with nothing loaded from elsewhere."""
+"""The web console for administrators, rendered on the server with no external assets."""

@@ -1,1 +1,1 @@
-"""What happened, and why: checkouts, returns, loans, denials and the acts of administrators."""
+"""The audit log of checkouts, check-ins, borrowing, denials and admin actions, with causes."""

@@ -1,1 +1,1 @@
-"""The use of seats over time: counted, kept for each day, and reported."""
+"""Usage history: recording, daily storage and reports."""

@@ -1,1 +1,1 @@
-"""Install the server as a service: its account, its command line and its systemd unit."""
+"""Service installation: the account, command line and systemd unit."""

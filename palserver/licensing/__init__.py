@@ -1,4 +1,4 @@
-"""Who gets a seat. Pure.
+"""Seat allocation rules, without I/O.
 
 A *pool* is the seats of one feature. They are numbered, and each license line stands for a range of
 the numbers (``model.license_lines``). The *seat table* has at most one record for each number

@@ -1,6 +1,23 @@
-"""The values of a license server: requests, seats, problems, limits, times. Pure.
+"""The server's data model: requests, seats, errors, limits and timing. No I/O.
 
-Begin with `seats`, which says who holds what, and `license_lines`, which says what may be held. A
-*node* is one server, as in the protocol. Citations such as T10 or G2 refer to
-docs/explanation/high-availability.md.
+Start with `seats` and `license_lines`. A *node* is one server, as in the protocol. Citations such
+as T10 or G2 refer to docs/explanation/high-availability.md.
+
+    seats.py           the seat table, which records who holds each seat
+    license_lines.py   the seats that a pool's license lines provide, by version and time
+    occupancy.py       an index of each pool's free and held seats
+    record_codec.py    the stored JSON format of seat records
+    requests.py        decoded and validated client requests
+    problems.py        error responses (RFC 9457) and the protocol's time format
+    limits.py          limits on client input
+    parking.py         requests that are waiting for a master
+    node_config.py     the pools, options and timing that the licensing rules use
+    timing.py          failover time, lease TTL and polling intervals
+    roles.py           primary, secondary and tertiary
+    digests.py         configuration digests that a triad's servers compare
+    clock_trust.py     detect wall clock jumps
+    alerts.py          the warnings in the status response
+    addresses.py       parse and format network addresses
+    json_fields.py     JSON encoding, decoding and type checks
+    fast_dataclass.py  a lightweight dataclass for per-request and per-seat values
 """

@@ -1,4 +1,4 @@
-"""A running server: it decides in order, stores in batches, and then answers.
+"""The running server, which processes requests in order, commits in batches, then responds.
 
     request -> Node -> Master -> LicenseService decides, on the table in memory
                 |        |-----> Store.write stores all decisions of a batch

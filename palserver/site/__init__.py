@@ -1,4 +1,4 @@
-"""What the administrator gives a server: settings, licenses, options, keys, and its machine.
+"""Site configuration: settings, licenses, options, keys and machine identity.
 
 At a start and at each reread, `loaded_files.read_files` reads all files that the `settings` name,
 and returns them as one `Files`. `judgment.judge_change` then says what these files would change for

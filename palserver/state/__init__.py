@@ -1,1 +1,1 @@
-"""The state folder and its small files: the password, the clock, the log, the admin channel."""
+"""The state directory and its password, clock, log and admin channel files."""

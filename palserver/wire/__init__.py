@@ -1,1 +1,1 @@
-"""The protocol as bytes: decode and check requests, encode and sign replies. Pure."""
+"""The wire format: request decoding and validation, response encoding and signing. No I/O."""
