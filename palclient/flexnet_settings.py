@@ -22,9 +22,9 @@ class Outranking(Value):
 def find_outranking(
     *, environment: Environment | None = None, surroundings: Environment | None = None
 ) -> tuple[Outranking, ...]:
-    """Return the settings that make FLEXnet programs ignore an edited INI file (I5).
+    """Return the settings that make FLEXnet programs ignore an edited INI file.
 
-    These are ``LM_LICENSE_FILE``, variables that end in ``_LICENSE_FILE``, and the registry.
+    These are ``LM_LICENSE_FILE``, other ``*_LICENSE_FILE`` environment variables, and the registry.
     palclient never reads them as SERVERNAME. ``surroundings`` is the older name of ``environment``.
     """
     environment = environment or surroundings or get_environment()

@@ -91,10 +91,10 @@ def _locate_state() -> str | None:
 def triad(
     request: pytest.FixtureRequest, _triad_cache: TriadCache, _own_state: None
 ) -> Iterator[FakeTriad]:
-    """A serving fake triad in its initial state: no seat taken, no faults.
+    """A running fake triad with a master, no seats in use and no faults.
 
-    The marker ``triad`` sets its features. The seats that the developer has borrowed are not seen.
-    Leases that the test leaves at this triad are checked in.
+    Set its features with the ``triad`` marker. The developer's own borrowed seats are ignored.
+    Leases that the test leaves open on this triad are checked in.
     """
     from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 
@@ -116,7 +116,7 @@ def triad(
 
 @pytest.fixture
 def triad_ini(triad: FakeTriad, tmp_path: Path) -> Path:
-    """The path of an INI file whose SERVERNAME is the ``triad`` of this test."""
+    """The path of an INI file whose SERVERNAME points to this test's ``triad``."""
     return triad.write_ini(tmp_path / "Palisade_NetworkClient.ini")
 
 
@@ -127,9 +127,9 @@ def local_license(
     monkeypatch: pytest.MonkeyPatch,
     _own_state: None,
 ) -> LocalLicenses:
-    """A publisher of local licenses and trials. No trial of this test has begun.
+    """An issuer of node-locked licenses and trials. Each test starts with no trial history.
 
-    If the test also has a signed ``triad``, this is the publisher that has licensed it.
+    If the test also has a signed ``triad``, both use the same publisher key.
     """
     _require_fakeserver()
     from fakeserver.local_licenses import LocalLicenses
@@ -157,7 +157,7 @@ def _read_heartbeat_s(config: pytest.Config) -> float | None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add ``--triad-heartbeat`` and its ini option."""
     text = (
-        "seconds between the heartbeats of the triad fixture (default: 0.1); the TTL and the"
+        "the triad fixture's heartbeat interval in seconds (default: 0.1); the TTL and the"
         " default waits scale with it. Raise it on shared CI runners."
     )
     parser.getgroup("palclient").addoption("--triad-heartbeat", metavar="SECONDS", help=text)
@@ -173,8 +173,8 @@ def pytest_configure(config: pytest.Config) -> None:
     vars(config)["fakeserver_state"] = _locate_state()  # pytest 6 has no stash
     config.addinivalue_line(
         "markers",
-        "triad(features={...}, ...): the arguments of fakeserver.FakeTriad for the fixture triad of"
-        " this test",
+        "triad(features={...}, ...): configure the triad fixture with fakeserver.FakeTriad"
+        " arguments",
     )
 
 
