@@ -189,7 +189,13 @@ class Choice:
         """
         context = call.session.context_for(self.origin.policy, call.on_silence)
         flow = checkout(
-            request, context, call.limits, progress, now=monotonic(), on_waiting=on_place
+            request,
+            context,
+            call.limits,
+            progress,
+            now=monotonic(),
+            on_waiting=on_place,
+            may_queue=call.may_queue,
         )
         return call.session.family.tally.time_flow(flow)
 
@@ -246,7 +252,7 @@ class Checkout(Choice, Generic[NewLease]):
             listener = listeners.bind(on_event)
             self.origin.session.register(self.request.id)
             if listener is not None:
-                listeners.add(self._lease_id, listener, self.origin)
+                listeners.add(self._lease_id, listener, self.origin, self.origin.settings.connector)
             yield from self.take_any(self._arguments.limits)
             return self._leases.pop()
         except BaseException as error:

@@ -53,6 +53,8 @@ LOOK_EVERY_S, CALLER_LOOK_EVERY_S = 4.0, 1.0
 READ_S, ASK_S = 1.0, 5.0
 # How long a claim waits for the file that may have a new access key.
 KEY_READ_S = 0.1
+# How long a call that is about to queue waits for newly configured servers.
+BEFORE_QUEUE_S = 2.0
 # How often one call follows. Each time needs another change of the files.
 MOST_FOLLOWED = 3
 
@@ -256,6 +258,19 @@ class FollowingCall:
             self._has_left = self.may_go is None or self.may_go(route.answer.cluster)
         return self._has_left
 
+    def may_queue(self, until: float) -> Flow[tuple[bool, float]]:
+        """Return whether to wait in the queue of a full pool, and the current time.
+
+        The first value is False if the settings now name other servers that are serving. The
+        request then fails, and `run` repeats it there. ``until`` is when the call stops waiting.
+        """
+        session, settings, began = self.session, self._settings, monotonic()
+        yield from settings.read_flow(min(READ_S, until - began))
+        left_s = min(BEFORE_QUEUE_S, max(LEAST_POLL_S, until - monotonic()))
+        lead = yield from look(session, settings, left_s, began)
+        stays = lead.session is session or session.list_clusters() == {lead.cluster}
+        return stays, monotonic()
+
     def run(self, ask: Callable[[FollowingCall], Flow[Result]]) -> Flow[Result]:
         """Run the flow ``ask``, and return its result.
 
@@ -354,7 +369,7 @@ class Follower:
         # The leases that got no seat at the last look, and their requests to other servers.
         self._waiting: list[LeaseRecord] = []
         self._moves: dict[str, Move] = {}
-        # The servers without TLS of which the log has warned last.
+        # The servers without TLS of which the log has warned last during this outage.
         self._plain: Address | None = None
 
     def start(self, urgent: Settings | None = None) -> None:
@@ -405,7 +420,7 @@ class Follower:
             for record in self._waiting:
                 self._stop_moving(record)
             with self._session.family.lock:
-                self._wake = None
+                self._wake = self._plain = None
 
     def _list_waiting(self) -> dict[Settings, list[LeaseRecord]]:
         """Return a map from each `Settings` that must be read again to its leases that lack a seat.

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from palclient.core.flow import Flow, Result
 from palclient.events import Event, Listener, Returned
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
-from palclient.runtime.event_dispatch import AnyDispatcher
+from palclient.runtime.event_dispatch import AnyDispatcher, make_key
 
 
 class Listeners:
     """The ``on_event`` callbacks of a client and of its leases.
 
     A dispatcher calls them on a separate thread or on an event loop. It is created only when the
-    first callback is registered.
+    first callback is registered. The default clients share this object, but each has its own
+    dispatcher, so that one plug-in's slow listener does not delay another's events.
     """
 
     def __init__(
@@ -26,15 +28,17 @@ class Listeners:
         self._new_dispatcher = new_dispatcher
         self._dispatcher: AnyDispatcher | None = None
         self._of_client = None if on_event is None else self._get_dispatcher().bind_client(on_event)
-        # By lease id: its listener, and its ``Origin``, which knows the session that has the lease.
-        self._of_leases: dict[str, tuple[Listener, Any]] = {}
+        # By lease ID: its listener and dispatcher, and its ``Origin``, which knows its session.
+        self._of_leases: dict[str, tuple[Listener, AnyDispatcher, Any]] = {}
+        self._by_client = WeakKeyDictionary[object, AnyDispatcher]()
+        self._has_client = False
         # palclient's own listeners, which are called at once and must not block.
         self.inner: set[Listener] = set()
 
     @property
     def dropped(self) -> int:
         """The number of events that were dropped because a listener was too slow."""
-        return 0 if self._dispatcher is None else self._dispatcher.dropped
+        return sum(each.dropped for each in self._list_dispatchers())
 
     def bind(self, listener: Listener | None = None) -> Listener | None:
         """Prepare a lease's ``listener`` for `add`, and return it.
@@ -47,13 +51,18 @@ class Listeners:
             return None
         return self._get_dispatcher().bind(listener)
 
-    def add(self, lease_id: str, listener: Listener, origin: object) -> None:
+    def add(self, lease_id: str, listener: Listener, origin: object, client: object) -> None:
         """Send the events of one lease to ``listener``, until the lease is returned.
 
         ``listener`` must be a result of `bind`. ``origin`` is the lease's `Origin`, which tells in
-        which session the lease is.
+        which session the lease is. ``client`` identifies the client that checks it out.
         """
-        self._of_leases[lease_id] = listener, origin
+        with self._lock:
+            if (dispatcher := self._by_client.get(client)) is None:
+                first = self._get_dispatcher()
+                dispatcher = first.new_sibling() if self._has_client else first
+                self._by_client[client], self._has_client = dispatcher, True
+        self._of_leases[lease_id] = listener, dispatcher, origin
 
     def remove(self, lease_id: str) -> None:
         """Forget the listener of a lease, if it has one."""
@@ -67,8 +76,10 @@ class Listeners:
         for listener in tuple(self.inner):
             listener(event)
         if self._dispatcher is not None:
-            own, _ = self._of_leases.get(getattr(event, "lease_id", ""), (None, None))
-            self._dispatcher.deliver([self._of_client, own], event)
+            default = (None, self._dispatcher, None)
+            own, dispatcher, _ = self._of_leases.get(getattr(event, "lease_id", ""), default)
+            # A client with a listener of its own has only one dispatcher.
+            dispatcher.deliver([self._of_client, own], event)
         if isinstance(event, Returned):
             self.remove(event.lease_id)
 
@@ -79,14 +90,21 @@ class Listeners:
         for that lease's session.
         """
         if self._dispatcher is not None:
-            leases = tuple(self._of_leases.values())
-            own = [listener for listener, origin in leases if concerns(origin.session)]
-            self._dispatcher.deliver([self._of_client, *own], event)
+            targets = [(self._of_client, self._dispatcher)] if self._of_client is not None else []
+            for listener, dispatcher, origin in tuple(self._of_leases.values()):
+                if concerns(origin.session):
+                    targets.append((listener, dispatcher))
+            for listener, dispatcher in {make_key(each[0]): each for each in targets}.values():
+                dispatcher.deliver([listener], event)
 
     def stop(self) -> None:
         """Stop calling the listeners, once the events that are queued have been delivered."""
-        if self._dispatcher is not None:
-            self._dispatcher.stop()
+        for dispatcher in self._list_dispatchers():
+            dispatcher.stop()
+
+    def _list_dispatchers(self) -> set[AnyDispatcher]:
+        with self._lock:
+            return set(filter(None, (self._dispatcher, *self._by_client.values())))
 
     def _get_dispatcher(self) -> AnyDispatcher:
         with self._lock:

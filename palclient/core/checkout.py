@@ -75,6 +75,7 @@ def checkout(
     *,
     now: float,
     on_waiting: Callable[[Waiting], None],
+    may_queue: Callable[[float], Flow[tuple[bool, float]]] | None = None,
 ) -> Flow[CheckoutResult]:
     """Ask the master for seats, wait in its queue if ``limits`` allow, and return the grant.
 
@@ -86,6 +87,8 @@ def checkout(
             reads it after a failure, to decide whether to send a return.
         now: The current instant.
         on_waiting: Called each time that the master reports the checkout's place in the queue.
+        may_queue: Called with the end of the wait when the pool is first found full. Returns
+            whether to wait at these servers, and the current instant.
 
     Raises:
         CheckoutDenied: The master refused. No other node is asked: all share one pool (G6).
@@ -107,7 +110,10 @@ def checkout(
         if isinstance(ended, Served):
             if isinstance(ended.reply, Granted) and not request.mismatch(ended.reply.grant):
                 return CheckoutResult(grant=ended.reply.grant, sent_at=ended.sent_at)
-            if ended.now < give_up_at:
+            may_wait = ended.now < give_up_at
+            if may_wait and may_queue and not master_answered and _is_full(ended.reply):
+                may_wait, now = yield from may_queue(give_up_at)
+            if may_wait:
                 pause_s = _choose_pause_s(ended.reply, request, on_waiting)
             elif request.queue and not limits.wait_s:
                 # The caller keeps the place in the queue, and asks again by itself.
@@ -121,7 +127,13 @@ def checkout(
         master_answered = True
         # Jitter only shortens the pause: a late poll would lose the place in the queue.
         pause_s *= 1 - JITTER * context.random()
-        now = yield from sleep(ended.now, min(give_up_at, ended.now + pause_s))
+        now = yield from sleep(max(now, ended.now), min(give_up_at, ended.now + pause_s))
+
+
+def _is_full(reply: Reply) -> bool:
+    return isinstance(reply, Queued) or (
+        isinstance(reply, Problem) and reply.name in error_messages.SEATS
+    )
 
 
 def _may_be_held(ended: Served | Unanswered, *, has_waited: bool) -> bool:

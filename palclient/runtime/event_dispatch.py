@@ -15,6 +15,8 @@ from palclient.platforms.locks import new_lock
 
 # The capacity of the queue; when it is full, the oldest event is dropped.
 MAX_EVENTS = 1000
+# How many threads of a group of dispatchers may wait for another event; the others exit.
+MOST_IDLE = 2
 
 
 class AnyDispatcher(Protocol):
@@ -35,6 +37,9 @@ class AnyDispatcher(Protocol):
     def deliver(self, listeners: Iterable[Listener | None], event: Event) -> None:
         """Queue an event for each listener, once if it is there twice; never blocks."""
 
+    def new_sibling(self) -> AnyDispatcher:
+        """Return a dispatcher for listeners that this one's listeners must not delay."""
+
     def stop(self) -> None:
         """Accept no more events; deliver those in the queue."""
 
@@ -42,7 +47,9 @@ class AnyDispatcher(Protocol):
 class EventDispatcher:
     """Delivers events in order on its own thread, so that listeners may block or raise."""
 
-    def __init__(self) -> None:
+    def __init__(self, idle: set[EventDispatcher] | None = None) -> None:
+        # The siblings whose threads are waiting for an event.
+        self._idle = set() if idle is None else idle
         self._queue: deque[tuple[Listener, Event]] = deque(maxlen=MAX_EVENTS)
         # Always acquired directly: KeyboardInterrupt in a method of Condition leaves it locked.
         self._lock = new_lock()
@@ -71,6 +78,10 @@ class EventDispatcher:
                     self._start()
                 self._has_changed.notify()
 
+    def new_sibling(self) -> EventDispatcher:
+        """Return a dispatcher with its own thread, which shares the limit on idle threads."""
+        return EventDispatcher(self._idle)
+
     def _start(self) -> None:
         thread = threading.Thread(target=self._run, name="palclient-events", daemon=True)
         # If the system has no thread left, the next event tries again.
@@ -97,7 +108,10 @@ class EventDispatcher:
                 if self._thread is not threading.current_thread():
                     return
                 if not self._queue and not self._is_stopped:
-                    self._has_changed.wait(EMPTY_S)
+                    self._idle.add(self)
+                    if len(self._idle) <= MOST_IDLE:
+                        self._has_changed.wait(EMPTY_S)
+                    self._idle.discard(self)
                 # Check the queue even after a timeout: ``deliver`` may have got the lock first.
                 if not self._queue:
                     # The next event starts another thread.

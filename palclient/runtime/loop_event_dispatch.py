@@ -96,6 +96,10 @@ class LoopEventDispatcher:
         for listener in deduplicate(listeners):
             listener(event)
 
+    def new_sibling(self) -> LoopEventDispatcher:
+        """Return this dispatcher: each listener already has its own queue."""
+        return self
+
     def stop(self) -> None:
         """Do nothing: queued events are still delivered."""
 
