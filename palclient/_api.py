@@ -179,7 +179,8 @@ def acheckout(
     See ``checkout`` for arguments and exceptions, but ``on_event`` is called on the event loop.
     Cancellation releases the seats. A blocked loop does not delay renewals.
 
-    ConfigError is raised at once, all other exceptions when the result is awaited.
+    ConfigError is raised immediately, unless the INI file takes more than 50 ms to read. All other
+    exceptions are raised when the result is awaited.
     """
     from palclient.client.async_client import AsyncClient
     from palclient.client.default_clients import get_default

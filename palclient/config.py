@@ -40,16 +40,16 @@ APP = "palclient"
 SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 INI_VARIABLE = "PALCLIENT_INI"
 _TLS_VARIABLE = "PALCLIENT_TLS"
-_CA_VARIABLE = "PALCLIENT_CAFILE"
+CA_VARIABLE = "PALCLIENT_CAFILE"
 VARIABLES = (
     SERVERNAME_VARIABLE,
     INI_VARIABLE,
     _TLS_VARIABLE,
-    _CA_VARIABLE,
+    CA_VARIABLE,
     PROXY_VARIABLE,
     ACCESS_KEY_VARIABLE,
 )
-PATH_VARIABLES = (INI_VARIABLE, _CA_VARIABLE)
+PATH_VARIABLES = (INI_VARIABLE, CA_VARIABLE)
 _YES = frozenset({"yes", "true", "on", "1"})
 _NO = frozenset({"no", "false", "off", "0"})
 
@@ -443,7 +443,7 @@ def _list_bypassed(
 def _read_tls_settings(environment: Environment, document: IniDocument | None) -> TlsSettings:
     """Return the settings of TLS: variables come before the INI file that has SERVERNAME."""
     wanted, source = _read_setting(_TLS_VARIABLE, "TLS", environment, document)
-    ca_file, ca_source = _read_setting(_CA_VARIABLE, "CAFILE", environment, document)
+    ca_file, ca_source = _read_setting(CA_VARIABLE, "CAFILE", environment, document)
     if wanted and wanted.lower() not in _YES | _NO:
         what = f"TLS must be yes or no, got {printable(wanted)}"
         if document and source == document.path and (entry := document.find("TLS")):

@@ -54,6 +54,7 @@ Where to change what:
     one process     default_clients (behind ``checkout``), shared_seat (``seat``),
                     shared_session (first use, and forks), family, listeners
     the servers     session, returns, route, settings, following (changed settings),
+                    file_versions (detects changed files),
                     name_log and explaining (what this computer can add to an error)
     the source      choosing (for a new lease), moving (for a running one),
                     origin (what a lease remembers of its checkout, and its request to move)

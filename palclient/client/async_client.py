@@ -12,10 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_listener, check_timeout
+from palclient.client.calls import status_flow
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import list_default_sessions
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
+from palclient.client.settings import BLOCK_S, LEAST_CHECK_S
+from palclient.client.shared_session import Opened, Opening
 from palclient.core.flow import Flow, Step
 from palclient.errors import PalError
 from palclient.events import Listener
@@ -41,7 +44,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
     One client may be used on several loops, also in different threads. The constructor does no I/O;
     it raises ConfigError for invalid arguments. The configuration is read on first use, which
-    blocks the loop while the file is read and httpx is imported.
+    blocks the loop while httpx is imported.
     """
 
     _new_dispatcher = LoopEventDispatcher
@@ -53,6 +56,13 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         checked = check_transport(injected, is_async=True)
         return partial(AsyncHttpxTransport, checked, last_loop=LastLoop())
+
+    async def _open(self, timeout: float | None) -> Opened:
+        begun = self._shared.begin(self._defaults.limit_s(timeout))
+        opened = begun if isinstance(begun, Opened) else await run(*begun)
+        # ``on_event`` is called on the loop that used the client last.
+        opened.session.family.listeners.bind()
+        return opened
 
     def checkout(
         self,
@@ -72,8 +82,13 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         Use ``lease = await client.checkout("X")`` or ``async with client.checkout("X") as lease``.
         See ``palclient.checkout`` for arguments and exceptions. Cancellation releases the seats.
         """
+        begun = None
+        if self._shared.settings.is_default:
+            # ``acheckout`` raises ConfigError before it is awaited, if the files respond promptly.
+            begun = self._begin_opening(timeout, BLOCK_S if _is_on_loop() else LEAST_CHECK_S)
         return Acquiring(
             self._checkout(
+                begun,
                 check_listener(on_event) or self._defaults.listener,
                 feature=feature,
                 version=version,
@@ -86,8 +101,16 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
             )
         )
 
-    async def _checkout(self, listener: Listener | None, **arguments: Any) -> AsyncLease:
-        session, flow = self._begin_checkout(AsyncLease, listener, **arguments)
+    def _begin_opening(self, timeout: float | None, block_s: float = 0.0) -> Opened | Opening:
+        timeout_s = self._defaults.limit_s(timeout)
+        return self._shared.begin(timeout_s, block_s, needs_servers=not self._sources.has_files)
+
+    async def _checkout(
+        self, begun: Opened | Opening | None, listener: Listener | None, **arguments: Any
+    ) -> AsyncLease:
+        begun = begun or self._begin_opening(arguments["timeout"])
+        opened = begun if isinstance(begun, Opened) else await run(*begun)
+        session, flow = self._begin_checkout(opened, AsyncLease, listener, **arguments)
         return await run(flow, session.transport, session.runs)
 
     async def status(self, *, timeout: float = STATUS_S) -> TriadStatus:
@@ -95,7 +118,8 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Takes at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        session, flow = self._begin_status(timeout)
+        session, settings, timeout_s = await self._open(check_timeout(timeout))
+        flow = status_flow(session, settings, timeout_s)
         return await run(flow, session.transport, session.runs)
 
     async def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
@@ -103,7 +127,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
         Takes at most ``timeout`` seconds; raises TriadUnavailable if no master answers in time.
         """
-        session, flow = self._begin_usage(timeout)
+        session, flow = self._begin_usage(await self._open(timeout))
         return await run(flow, session.transport, session.runs)
 
     async def borrow(
@@ -117,7 +141,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     ) -> BorrowedSeat:
         """Borrow seats for ``for_s`` seconds. See `Client.borrow`."""
         session, flow = self._begin_borrow(
-            for_s, feature=feature, version=version, count=count, timeout=timeout
+            await self._open(timeout), for_s, feature=feature, version=version, count=count
         )
         return await run(flow, session.transport, session.runs)
 
@@ -129,7 +153,9 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
         """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
-        session, flow = self._begin_return(feature, timeout, list_default_sessions())
+        session, flow = self._begin_return(
+            await self._open(timeout), feature, list_default_sessions()
+        )
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:
@@ -161,6 +187,14 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
 
     async def __aexit__(self, *_error: object) -> None:
         await self.aclose()
+
+
+def _is_on_loop() -> bool:
+    try:
+        require_loop()
+    except PalError:
+        return False
+    return True
 
 
 class Acquiring(Coroutine[Any, Any, "AsyncLease"]):

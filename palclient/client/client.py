@@ -10,11 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from palclient.client.arguments import check_listener, check_timeout
+from palclient.client.calls import status_flow
 from palclient.client.client_base import STATUS_S, BaseClient
 from palclient.client.default_clients import get_default, list_default_sessions
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
 from palclient.client.returns import CHECKIN_S
+from palclient.client.shared_session import Opened
 from palclient.core.reports import fetch_usage_page
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
@@ -71,6 +73,9 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         return partial(HttpxTransport, check_transport(injected))
 
+    def _open(self, timeout: float | None) -> Opened:
+        return self._shared.open_within(self._defaults.limit_s(timeout))
+
     def checkout(
         self,
         feature: str,
@@ -88,7 +93,13 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         See ``palclient.checkout`` for arguments and exceptions.
         """
+        opened = self._shared.open_within(
+            self._defaults.limit_s(timeout),
+            needs_servers=not self._sources.has_files,
+            may_block=True,
+        )
         session, flow = self._begin_checkout(
+            opened,
             Lease,
             check_listener(on_event) or self._defaults.listener,
             feature=feature,
@@ -107,7 +118,8 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         Blocks for at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
         """
-        session, flow = self._begin_status(timeout)
+        session, settings, timeout_s = self._open(check_timeout(timeout))
+        flow = status_flow(session, settings, timeout_s)
         return run(flow, session.transport, session.runs)
 
     def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
@@ -116,7 +128,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         Blocks for at most ``timeout`` seconds; raises TriadUnavailable if no master answers in
         time.
         """
-        session, flow = self._begin_usage(timeout)
+        session, flow = self._begin_usage(self._open(timeout))
         return run(flow, session.transport, session.runs)
 
     def borrow(
@@ -136,7 +148,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         written to a file.
         """
         session, flow = self._begin_borrow(
-            for_s, feature=feature, version=version, count=count, timeout=timeout
+            self._open(timeout), for_s, feature=feature, version=version, count=count
         )
         return run(flow, session.transport, session.runs)
 
@@ -160,7 +172,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         Raises ConfigError if no seat of the feature is borrowed, or if another client or program
         uses the loan. Raises TriadUnavailable if no master answers; the seats then stay borrowed.
         """
-        session, flow = self._begin_return(feature, timeout, list_default_sessions())
+        session, flow = self._begin_return(self._open(timeout), feature, list_default_sessions())
         return run(flow, session.transport, session.runs)
 
     def close(self, *, timeout: float = CHECKIN_S) -> None:

@@ -19,7 +19,7 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
-from palclient.client.calls import borrow_flow, return_borrowed_flow, status_flow, usage_flow
+from palclient.client.calls import borrow_flow, return_borrowed_flow, usage_flow
 from palclient.client.choosing import Checkout
 from palclient.client.family import Family
 from palclient.client.following import Follower, FollowingCall
@@ -28,7 +28,8 @@ from palclient.client.moving import SourceFinder
 from palclient.client.origin import Sources
 from palclient.client.route import Connector, make_verifier
 from palclient.client.session import Session
-from palclient.client.shared_session import FamilySlot, SharedSession
+from palclient.client.settings import Settings
+from palclient.client.shared_session import FamilySlot, Opened, SharedSession
 from palclient.config import Config
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow
@@ -39,10 +40,11 @@ from palclient.events import Listener
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.formats.proxy import Proxy
 from palclient.formats.proxy_settings import parse_choice
-from palclient.models import BorrowedSeat, Counters, FeatureUsage, Holder, ServerName, TriadStatus
+from palclient.models import BorrowedSeat, Counters, FeatureUsage, Holder, ServerName
 from palclient.platforms import REFUSAL_S
 from palclient.runtime.event_dispatch import AnyDispatcher, EventDispatcher
 from palclient.transport import AnyTransport
+from palclient.values import replace
 
 if TYPE_CHECKING:  # a program without a server loads no transport
     from palclient.transport.tls import Trust
@@ -118,7 +120,7 @@ class BaseClient(Generic[Injected]):
             keeps_orphans = orphans == "keep"
             return Family(retry, listeners, Follower, keeps_orphans=keeps_orphans)
 
-        self._shared = SharedSession(search, connector, FamilySlot(new_family))
+        self._shared = SharedSession(Settings(search, connector), FamilySlot(new_family))
         self._sources = Sources(license_file=license_file, trial_file=trial_file, keys=keys)
 
     _new_dispatcher: Callable[[], AnyDispatcher] = EventDispatcher
@@ -147,14 +149,7 @@ class BaseClient(Generic[Injected]):
 
         A client made by ``with_options`` shares these counts with the original client.
         """
-        return self._open_locally().counters
-
-    def _open_locally(self) -> Session:
-        """Return the client's session, and open it if needed.
-
-        A missing SERVERNAME raises ConfigError, unless the client has a license file or a trial.
-        """
-        return self._shared.open(needs_servers=not self._sources.has_files)
+        return self._shared.open(needs_servers=not self._sources.has_files).counters
 
     def with_options(
         self,
@@ -186,6 +181,7 @@ class BaseClient(Generic[Injected]):
 
     def _begin_checkout(
         self,
+        opened: Opened,
         kind: Callable[[Session, LeaseRecord], NewLease],
         listener: Listener | None,
         **arguments: Any,
@@ -194,44 +190,30 @@ class BaseClient(Generic[Injected]):
 
         ``kind`` is the class of the new lease, and ``listener`` gets the lease's events.
         """
-        session, shared, defaults = self._open_locally(), self._shared, self._defaults
-        checked = check_arguments(defaults, shared.holder, **arguments)
-        origin = SourceFinder(self._sources, session, shared.settings, defaults.retry, checked)
+        (session, settings, timeout_s), defaults = opened, self._defaults
+        checked = check_arguments(defaults, self._shared.holder, **arguments)
+        # The origin keeps the whole timeout, as the default of ``refresh()``.
+        origin = SourceFinder(self._sources, session, settings, defaults.retry, checked)
+        if timeout_s < origin.timeout_s:
+            checked = replace(checked, limits=replace(checked.limits, timeout_s=timeout_s))
         return session, Checkout(origin, checked, kind).flow(listener)
 
-    def _open_for_call(self) -> Session:
-        """Return the client's session, for an operation such as ``usage()`` that needs servers.
+    def _begin_usage(self, opened: Opened) -> tuple[Session, Flow[tuple[FeatureUsage, ...]]]:
+        return opened.session, usage_flow(_begin_call(opened), self._defaults.retry)
 
-        For an ``AsyncClient``, this also makes the running event loop the one that calls
-        ``on_event``.
-        """
-        session = self._shared.open()
-        session.family.listeners.bind()
-        return session
-
-    def _begin_call(self, timeout: float | None) -> FollowingCall:
-        limits = WaitLimits(timeout_s=self._defaults.limit_s(timeout))
-        return FollowingCall(self._open_for_call(), self._shared.settings, limits)
-
-    def _begin_status(self, timeout: float) -> tuple[Session, Flow[TriadStatus]]:
-        timeout_s, session = check_timeout(timeout), self._open_for_call()
-        return session, status_flow(session, self._shared.settings, timeout_s)
-
-    def _begin_usage(self, timeout: float | None) -> tuple[Session, Flow[tuple[FeatureUsage, ...]]]:
-        call = self._begin_call(timeout)
-        return call.session, usage_flow(call, self._defaults.retry)
-
-    def _begin_borrow(self, for_s: float, **arguments: Any) -> tuple[Session, Flow[BorrowedSeat]]:
-        session, shared, policy = self._open_for_call(), self._shared, self._defaults.retry
-        checked = check_arguments(self._defaults, shared.holder, **arguments)
+    def _begin_borrow(
+        self, opened: Opened, for_s: float, **arguments: Any
+    ) -> tuple[Session, Flow[BorrowedSeat]]:
+        (session, settings, timeout_s), defaults = opened, self._defaults
+        checked = check_arguments(defaults, self._shared.holder, timeout=timeout_s, **arguments)
         return session, borrow_flow(
-            session, shared.settings, checked, policy, check_borrow_time(for_s)
+            session, settings, checked, defaults.retry, check_borrow_time(for_s)
         )
 
     def _begin_return(
-        self, feature: str, timeout: float | None, others: list[Session]
+        self, opened: Opened, feature: str, others: list[Session]
     ) -> tuple[Session, Flow[tuple[BorrowedSeat, ...]]]:
-        call = self._begin_call(timeout)
+        call = _begin_call(opened)
         return call.session, return_borrowed_flow(call, feature, self._defaults.retry, others)
 
     def _borrowed_seats(self) -> tuple[BorrowedSeat, ...]:
@@ -246,3 +228,7 @@ class BaseClient(Generic[Injected]):
             "A client belongs to one process and cannot be pickled: make one in the other process,"
             " with the same SERVERNAME."
         )
+
+
+def _begin_call(opened: Opened) -> FollowingCall:
+    return FollowingCall(opened.session, opened.settings, WaitLimits(timeout_s=opened.timeout_s))

@@ -10,23 +10,18 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Callable, Collection, Iterator
-from functools import partial
 from typing import Any, TypeVar
 
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.client_base import BaseClient
+from palclient.client.file_versions import make_absolute
 from palclient.client.session import Session
-from palclient.client.settings import make_absolute
 from palclient.config import (
     PATH_VARIABLES,
     VARIABLES,
-    Config,
     TypedServers,
     check_search,
-    find_servername,
-    saved_files,
 )
-from palclient.errors import ConfigError
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.runtime.process_exit import Mutex
@@ -34,14 +29,12 @@ from palclient.runtime.process_exit import Mutex
 Kind = TypeVar("Kind", bound="BaseClient[Any]")
 
 
-# How many clients, and results of a search, are kept. A lease outlives its client.
+# How many clients are kept. A lease outlives its client.
 MOST_KEPT = 128
 
 _default_mutex = Mutex()
 # The clients by class, arguments and variables.
 _default_clients: dict[object, Any] = {}
-# The configurations by arguments and environment, each with the working directory of its search.
-_default_configs: dict[object, tuple[str, Config]] = {}
 
 
 def get_default(
@@ -63,17 +56,13 @@ def get_default(
     environment variables has its own client. A caller that has already called `read_variables` can
     pass the result as ``variables``.
 
-    The INI file is read again if its modification time or size has changed, if the working
-    directory has changed, or after ``save_servername``. New checkouts then go to the servers that
-    the file names, while running leases keep their servers. Raises ConfigError.
+    This reads no file: the client checks its settings before each call, so new checkouts go to the
+    servers that the files name at that time. Raises ConfigError for invalid arguments.
     """
     app, ini_names = check_search(app, ini_names)
-    # ``ini``, and the variables that name files, may be relative to it.
-    folder = _get_working_directory()
     access_key = parse_access_key(access_key)
     variables = variables or read_variables()
-    named = servers if isinstance(servers, TypedServers) else str(servers)
-    key = (named, str(ini), app, ini_names, access_key, variables, len(saved_files))
+    named = servers if servers is None or isinstance(servers, TypedServers) else str(servers)
     if isinstance(publisher_keys, str) and not publisher_keys:
         # As from a variable that is not set. Released versions accept it, so it is no error.
         what = "publisher_keys is an empty text, so no signature is checked. Pass a list of keys."
@@ -84,34 +73,26 @@ def get_default(
     license_file = check_license_file(license_file, keys)
     trial_file = check_license_file(trial_file, keys, "trial_file")
     files = (license_file, trial_file)
-    # The dialog saves typed servers once they have served, and from then on the files count.
-    typed = servers if isinstance(servers, TypedServers) and not servers.is_alone else None
     absolute_ini = make_absolute(ini)
-    name = (kind, named, str(absolute_ini), app, ini_names, access_key, variables, keys, files)
-    search: dict[str, Any] = {"app": app, "ini_names": ini_names, "access_key": access_key}
-
-    def new_client(servers: object = None if typed else servers) -> Kind:
-        sources = {"license_file": license_file, "trial_file": trial_file, "publisher_keys": keys}
-        return kind(servers=servers, ini=absolute_ini, **search, **sources)
-
+    paths = (str(ini), str(absolute_ini))
+    name = (kind, named, paths, app, ini_names, access_key, variables, keys, files)
     with _default_mutex.lock:
-        read_in, config = _default_configs.get(key, ("", None))
-        known = config
-        if config is None or read_in != folder or config.is_outdated():
-            try:
-                config = find_servername(**search | {"servers": servers, "ini": ini})
-            except ConfigError as error:
-                if not any(files):
-                    raise
-                # This client raises the error again when it needs a server.
-                unset = partial(new_client, servers=servers)
-                return _share((*name, str(error)), unset)
-            keep_latest(_default_configs, key, (folder, config))
-        client = _share(name, new_client)
-        client._shared.typed, client._shared.found = typed, config  # noqa: SLF001 - the same package
-    # Not under the lock: it runs the application's log handlers.
-    if config is not known:
-        config.report_ignored()
+        client: Kind | None = _default_clients.get(name)
+        if client is None or client.is_closed:
+            # The dialog saves typed servers once they have served; from then on the files apply.
+            typed = servers if isinstance(servers, TypedServers) and not servers.is_alone else None
+            client = kind(
+                servers=None if typed else servers,
+                ini=absolute_ini,
+                app=app,
+                ini_names=ini_names,
+                access_key=access_key,
+                license_file=license_file,
+                trial_file=trial_file,
+                publisher_keys=keys,
+            )
+            client._shared.settings.make_default(ini, typed)  # noqa: SLF001 - the same package
+            _share(name, client)
     return client
 
 
@@ -130,18 +111,14 @@ def list_default_sessions() -> list[Session]:
     return [session for each in clients for session in each._shared.list_sessions()]  # noqa: SLF001
 
 
-def _share(name: tuple[object, ...], new_client: Callable[[], Kind]) -> Kind:
-    client: Kind | None = _default_clients.get(name)
-    if client is None or client.is_closed:
-        client = new_client()
-        # The newest client is also stored under its class, and that entry is never dropped. So each
-        # new client finds the shared family there.
-        latest = _default_clients.get(type(client))
-        if latest is not None and not latest.is_closed:
-            client._shared.slot = latest._shared.slot  # noqa: SLF001 - the same package
-        _default_clients[type(client)] = client
-        keep_latest(_default_clients, name, client)
-    return client
+def _share(name: tuple[object, ...], client: BaseClient[Any]) -> None:
+    # The newest client is also stored under its class, and that entry is never dropped. So each
+    # new client finds the shared family there.
+    latest = _default_clients.get(type(client))
+    if latest is not None and not latest.is_closed:
+        client._shared.slot = latest._shared.slot  # noqa: SLF001 - the same package
+    _default_clients[type(client)] = client
+    keep_latest(_default_clients, name, client)
 
 
 def keep_latest(kept: dict[Any, Any], key: tuple[object, ...], value: object) -> None:
@@ -153,10 +130,3 @@ def keep_latest(kept: dict[Any, Any], key: tuple[object, ...], value: object) ->
     kept[key] = value
     if len(kept) > MOST_KEPT:
         kept.pop(next(each for each in tuple(kept) if isinstance(each, tuple)), None)
-
-
-def _get_working_directory() -> str:
-    try:
-        return os.getcwd()  # noqa: PTH109
-    except OSError:  # it was deleted
-        return ""

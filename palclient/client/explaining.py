@@ -17,8 +17,12 @@ from palclient.errors import (
     TriadUnavailable,
 )
 from palclient.platforms.clock import monotonic
+from palclient.runtime.file_call import FileCall, poll_flow
 from palclient.runtime.process_exit import list_seat_owners
 from palclient.transport import is_urgent
+
+# How long an error waits for the site's file, which may be on a hung network share.
+SITE_FILE_S = 0.2
 
 
 def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[None]:
@@ -35,8 +39,8 @@ def explain_error(error: PalError, route: Route, settings: Settings) -> Flow[Non
     if isinstance(error, TriadUnavailable):
         findings = yield from reports.explain_names(error, route.new_context(), now=monotonic())
         route.names.check_silent(findings)
-        if not is_urgent.get():  # a file on a share may hang, and must not delay renewals
-            _name_site_servers(error, config)
+        if config.hidden_paths and not is_urgent.get():  # advice must not delay renewals
+            yield from _name_site_servers(error, config)
         if isinstance(error, NoServerReachable) and route.config.proxy.hint:
             error.advice += f" {route.config.proxy.hint}"
     elif isinstance(error, SeatsTaken):
@@ -74,14 +78,17 @@ def describe_redirect(former: Route, settings: Settings, why: PalError | str | N
     return f"{what}, {why}.\n" if isinstance(why, str) else f"{what}, which failed: {why}\n"
 
 
-def _name_site_servers(error: TriadUnavailable, config: Config) -> None:
+def _name_site_servers(error: TriadUnavailable, config: Config) -> Flow[None]:
     """When no server answers, tell the user if their own INI file hides the administrator's.
 
     A user who has once saved a server keeps using it, even after the administrator has put other
     servers into the INI file for all users of the computer. If the two files differ in SERVERNAME,
     this adds both paths and the remedy to ``error.advice``.
     """
-    if (site := find_site_config(config)) is not None:
+    found: list[Config | None] = []
+    call = FileCall(config.hidden_paths, lambda: found.append(find_site_config(config)))
+    yield from poll_flow(call.poll, lambda: call.busy_since + SITE_FILE_S)
+    if found and (site := found[0]) is not None:
         error._site_servername = str(site.servername)  # noqa: SLF001
         error.advice = (
             f"The site's file {site.path} sets SERVERNAME={site.servername}, but this user's own"

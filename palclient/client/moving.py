@@ -275,19 +275,15 @@ class _ChoiceWithRequest(_LeaseChoice):
 class Refresh(_ChoiceWithRequest):
     """Implements ``lease.refresh()``: tries all sources again for a running lease.
 
-    The constructor reads the configuration again, with the present environment variables. ``typed``
+    The flow first reads the configuration again, with the current environment variables. ``typed``
     holds servers that the user has typed into the dialog, or is None. If it is given, those servers
     are the only source that is tried.
     """
 
     def __init__(self, record: LeaseRecord, limits: WaitLimits, typed: TypedServers | None) -> None:
         super().__init__(record)
-        self._settings = self.origin.settings.copy()
+        self._settings = self.origin.settings.copy_for_refresh(typed)
         self._route: Route | ConfigError
-        try:
-            self._route = self._settings.read_first(typed=typed)
-        except ConfigError as error:
-            self._route = copy(error)
         self._limits = limits
         self._began = monotonic()
         self._is_typed = typed is not None
@@ -295,6 +291,12 @@ class Refresh(_ChoiceWithRequest):
     def flow(self) -> Flow[None]:
         """Move the lease to the first source that gives seats. Raises what a checkout raises."""
         record, limits = self.record, self._limits
+        if check := self._settings.check(limits.timeout_s):
+            limits = replace(limits, timeout_s=(yield from check))
+        try:
+            self._route = self._settings.apply()
+        except ConfigError as error:
+            self._route = copy(error)
         if record.change is not None or _find_held(record) is Source.LOAN:
             # A loan needs no server now, but its extension and return will need the new route.
             with suppress(PalError):

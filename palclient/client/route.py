@@ -191,6 +191,11 @@ class Connector:
         self._adapt = adapt
         self._publisher_keys = publisher_keys
 
+    @property
+    def ca_file(self) -> object:
+        """The path in the ``tls`` argument; None if that argument is not a path."""
+        return self._tls if isinstance(self._tls, str | os.PathLike) else None
+
     def find_address(self, config: Config) -> Address:
         """Return the `Address` (servers, TLS, proxy) of a configuration. Reads the CA file."""
         # Kept, so that a later change of the working directory does not select another file.

@@ -1,20 +1,38 @@
-"""Read a client's settings, and read their files again while the program runs."""
+"""`Settings`, the only owner of a client's configuration.
 
+The files are read on other threads, because a network share may hang. There are two kinds of reads:
+
+- A *check* precedes a call, and reads as a new process would. A client's first call has one, and so
+  have ``refresh()`` and each ``palclient.checkout``. See `Settings.check` and `Settings.apply`.
+- A *reread* follows a failure. It uses the environment of the latest check, and keeps the former
+  settings if the files are unusable. See `Settings.start_reading`.
+"""
+
+# ruff: noqa: SLF001 - copies of the same class
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping
+import sys
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
-from functools import lru_cache
+from functools import partial
+from itertools import count
 from math import inf
-from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from palclient import logs
-from palclient.client import wall_clock
+from palclient.client.file_versions import (
+    find_gone_file,
+    make_absolute,
+    measure_age_s,
+    name_version,
+    stamp_files,
+    stamp_search,
+)
 from palclient.client.route import Connector, Route
 from palclient.config import (
+    CA_VARIABLE,
+    INI_VARIABLE,
     PATH_VARIABLES,
     SERVERNAME_VARIABLE,
     VARIABLES,
@@ -22,19 +40,27 @@ from palclient.config import (
     TypedServers,
     check_search,
     find_servername,
-    saved_files,
 )
-from palclient.core.checkout import sleep
+from palclient.core.checkout import LEAST_POLL_S
 from palclient.core.flow import Flow
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError
 from palclient.folders import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.platforms.clock import monotonic
-from palclient.platforms.locks import start_thread
+from palclient.platforms.locks import new_lock, start_thread
+from palclient.runtime.file_call import FileCall, poll_flow
 from palclient.values import replace
 
-# The first and the longest pause of a flow that waits for the thread which reads the files.
-FIRST_POLL_S, POLL_S = 0.0005, 0.01
+# How long a caller blocks for a check before it waits in a flow, which can be canceled.
+BLOCK_S = 0.05
+# A caller that has earlier settings waits half of its timeout for a check, within these limits.
+LEAST_RECHECK_S, MOST_RECHECK_S = 0.25, 2.0
+# Other callers wait their whole timeout. A client's first check gets at least this long, so that a
+# short timeout does not fail on a cold disk. The second value applies to the timeout 0.
+LEAST_CHECK_S, UNTIMED_CHECK_S = 1.0, 10.0
+# For this long after unchanged files have responded, a blocking checkout checks them on its own
+# thread. Starting a thread for each checkout of a loop would add a tenth to its CPU time.
+RESPONSIVE_S = 0.05
 # How long an INI file may be missing, as while it is replaced, before the next file of the search
 # counts; see `Settings._check_not_replaced`.
 GONE_S = 10.0
@@ -58,10 +84,21 @@ class Routes(Protocol):
         """Replace ``route`` by a copy that knows no master or cluster ID, and return the copy."""
 
 
+class _Checked(NamedTuple):
+    """The result of a successful check. ``route`` is set if creating it needed a file."""
+
+    config: Config
+    environment: Environment
+    route: Route | None
+    overruled: object
+    search_stamp: object
+    file_stamps: object
+
+
 class Settings:
     """Finds a client's settings in its INI files, and keeps the latest usable result.
 
-    The environment variables and the working directory are captured by `read_first`, and later
+    The environment variables and the working directory are captured by `check`, and later
     changes to them are ignored. After that, only an edit of an INI file or of the file of trusted
     certificates changes the result.
 
@@ -79,10 +116,11 @@ class Settings:
             the application.
     """
 
-    def __init__(self, search: Mapping[str, Any], connector: Connector, routes: Routes) -> None:
+    _routes: Routes
+
+    def __init__(self, search: Mapping[str, Any], connector: Connector) -> None:
         self.search = search
         self.connector = connector
-        self._routes = routes
         self.config: Config | None = None
         self.route: Route | None = None
         self.current: Route | None = None
@@ -95,39 +133,207 @@ class Settings:
         # When the latest read began, and when the latest one that succeeded ended.
         self._read_at = self._found_at = -inf
         self._gone_at: float | None = None
+        # The arguments that replace those of ``search`` in a check.
+        self._given: dict[str, Any] = {}
+        # The absolute form of each path in an environment variable, as of its first use.
+        self._paths: dict[str, str] = {}
+        self._checked: _Checked | Exception | None = None
+        self._applied: _Checked | None = None
+        self._applying = new_lock()
+        self._reported: object = None
+        # Callers and checks draw numbers, so that a check serves all who asked before it began.
+        self._tickets, self._served_ticket = count(), -1
+        self._responded_at = -inf
+        self._imported_at = -inf
 
-    def read_first(self, found: Config | None = None, typed: TypedServers | None = None) -> Route:
-        """Read the settings with the present environment variables, and return their route.
+    def make_default(self, ini: object, typed: TypedServers | None) -> None:
+        """Mark these as a default client's settings. ``ini`` is the path as the caller wrote it."""
+        self.is_default = True
+        self._given = {"ini": ini} if typed is None else {"ini": ini, "servers": typed}
 
-        Blocks for the disk, and raises ConfigError.
-
-        Args:
-            found: The result of ``find_servername``, if the caller has it already.
-            typed: Servers that the user has typed into the dialog. They replace the servers in the
-                INI files until an INI file changes.
-        """
-        search = self.search if typed is None else {**self.search, "servers": typed}
-        try:
-            config = found or find_servername(**search)
-            route = self._routes.find_route(config, self.connector, self.route, warns=found is None)
-        except ConfigError as error:
-            self.error = copy(error)
-            raise
-        if typed is not None:
-            with suppress(ConfigError):
-                self._overruled = _name_version(find_servername(**self.search))
-        self._freeze(config, get_environment())
-        self._keep(config, route)
-        return route
-
-    def copy(self) -> Settings:
-        """Return a new `Settings` that searches the same places, and has not read them yet.
-
-        Reading the copy does not change this object.
-        """
-        other = Settings(self.search, self.connector, self._routes)
-        other.route = self.route
+    def copy_for_process(self, routes: Routes) -> Settings:
+        """Return a copy that has read nothing yet, for a client's first use in a process."""
+        other = self._copy(routes)
+        other.is_default, other._given = self.is_default, self._given
         return other
+
+    def copy_for_refresh(self, typed: TypedServers | None) -> Settings:
+        """Return a copy that has read nothing yet. Checking it does not change this object.
+
+        ``typed`` are servers from the dialog. They replace those in the files until a file changes.
+        """
+        other = self._copy(self._routes)
+        other.route, other._given = self.route, {} if typed is None else {"servers": typed}
+        return other
+
+    def without_servers(self, error: ConfigError) -> Settings:
+        """Return the settings for a lease on a local license or trial, after a failed check."""
+        # Earlier leases keep the former servers, but this one must not inherit them.
+        other = self if self.config is None or not self.is_default else self._copy(self._routes)
+        other.error = copy(error)
+        return other
+
+    def _copy(self, routes: Routes) -> Settings:
+        other = Settings(self.search, self.connector)
+        other._routes, other._paths, other._reported = routes, dict(self._paths), self._reported
+        return other
+
+    # --- checks ---
+
+    def is_unchanged(self, *, may_block: bool) -> bool:
+        """Return True if a default client can skip `check` and `apply` for this call."""
+        checked = self._applied
+        if checked is None or checked is not self._checked or self.current is not self.route:
+            return False
+        if checked.config.path is None:
+            return True
+        now = monotonic()
+        if may_block and now < self._responded_at + RESPONSIVE_S and _is_current(checked):
+            self._responded_at = now
+            return True
+        return False
+
+    def check(
+        self, timeout_s: float, block_s: float = 0.0, is_closed: Callable[[], bool] = lambda: False
+    ) -> Flow[float] | None:
+        """Read the settings for a call, unless their files are unchanged. Call `apply` afterwards.
+
+        Returns None if the check has finished within ``block_s`` seconds. Otherwise the result is
+        a flow that waits for it, and returns what is left of the call's ``timeout_s``.
+        """
+        ticket, live = next(self._tickets), self._capture_environment()
+        search = {**self.search, **self._given}
+        read = partial(self._check_on_thread, search, live, stamp_search())
+        ca_file = self.connector.ca_file or live.environ.get(CA_VARIABLE)
+        if not (
+            ca_file or search["servers"] is None or isinstance(search["servers"], TypedServers)
+        ):
+            read()  # no file is involved
+            return None
+        places = [
+            make_absolute(search["ini"]),
+            search["servers"],
+            search["app"],
+            search["ini_names"],
+        ]
+        call = FileCall(repr([*places, ca_file, *map(live.environ.get, VARIABLES)]), read)
+        if call.poll(block_s):
+            return None
+        return self._wait_for_check(
+            call, timeout_s, lambda: self._served_ticket > ticket or is_closed()
+        )
+
+    def _capture_environment(self) -> Environment:
+        live = get_environment()
+        if self.is_default and self._applied is not None:
+            # Other variables would have selected another default client.
+            return replace(live, environ=self._applied.environment.environ)
+        variables = dict(live.environ)
+        for name in PATH_VARIABLES:
+            if variables.get(name) in self._paths:
+                variables[name] = self._paths[variables[name]]
+        return replace(live, environ=variables)
+
+    def _wait_for_check(
+        self, call: FileCall, timeout_s: float, is_over: Callable[[], bool]
+    ) -> Flow[float]:
+        began, limit_s = monotonic(), timeout_s or UNTIMED_CHECK_S
+        least_s = LEAST_CHECK_S if self.route is None else LEAST_RECHECK_S
+
+        def get_deadline() -> float:
+            if self._has_fallback:
+                return call.busy_since + min(MOST_RECHECK_S, max(LEAST_RECHECK_S, limit_s / 2))
+            return max(began + limit_s, max(call.busy_since, self._imported_at) + least_s)
+
+        is_done = yield from poll_flow(lambda: is_over() or call.poll(), get_deadline)
+        if not is_done and self._has_fallback:
+            self._note_failure(self._explain_timeout())
+        now = monotonic()
+        # Rounded, because error messages quote the timeout.
+        waited_s = round(now - max(began, min(now, self._imported_at)), 1)
+        return max(timeout_s - waited_s, min(timeout_s, LEAST_POLL_S))
+
+    @property
+    def _has_fallback(self) -> bool:
+        return isinstance(self._checked or self.config, _Checked | Config)
+
+    def _explain_timeout(self) -> ConfigError:
+        variables = self._environment.environ
+        ini = (
+            self.search["ini"] or variables.get(INI_VARIABLE) or (self.config and self.config.path)
+        )
+        return ConfigError(
+            f"Reading the license settings timed out: {ini or 'an INI file'} or the CA file does"
+            " not respond.",
+            advice="If the file is on a network share, check the connection to that share.",
+        )
+
+    def _check_on_thread(self, search: dict[str, Any], live: Environment, stamp: object) -> None:
+        ticket, began, checked = next(self._tickets), monotonic(), self._checked
+        try:
+            if isinstance(checked, _Checked) and self.is_default and _is_current(checked):
+                self._responded_at, self.error = began, None
+                return
+            if self._is_named_by_variable(live) and not self._has_fallback:
+                # The INI files then only add warnings, so the call can proceed if they hang.
+                self._checked = self._read(search, _hide_files(live), None)._replace(
+                    environment=live
+                )
+            self._checked = self._read(search, live, stamp)
+        except ConfigError as error:
+            self._checked = _detach(error)
+        except Exception as error:  # noqa: BLE001 - `apply` raises it in the caller
+            self._checked = error
+        finally:
+            self._served_ticket = ticket
+
+    def _read(self, search: dict[str, Any], live: Environment, stamp: object) -> _Checked:
+        config, route, overruled = find_servername(**search, environment=live), None, None
+        if "servers" in self._given:
+            with suppress(ConfigError):
+                overruled = name_version(find_servername(**self.search, environment=live))
+        if self.connector.find_address(config).ca_content is not None:
+            self._import_transport()
+            route = self._routes.find_route(config, self.connector, self.route, warns=False)
+        return _Checked(config, live, route, overruled, stamp, stamp_files(config))
+
+    def _import_transport(self) -> None:
+        """Import httpx with the deadline suspended, since a slow start is not a hung file."""
+        if "palclient.transport.network" not in sys.modules:
+            self._imported_at = monotonic() + UNTIMED_CHECK_S
+            try:
+                import palclient.transport.network  # noqa: F401
+            finally:
+                self._imported_at = monotonic()
+
+    def apply(self) -> Route:
+        """Put the result of the latest check into effect, and return its route. Reads no file.
+
+        Raises ConfigError if that check failed, or if it hangs and there are no earlier settings.
+        """
+        with self._applying:
+            checked = self._checked
+            if isinstance(checked, Exception):
+                raise _detach(checked) if isinstance(checked, ConfigError) else checked
+            if checked is not None and checked is not self._applied:
+                config, self._overruled = checked.config, checked.overruled
+                route = checked.route or self._routes.find_route(
+                    config, self.connector, self.route, warns=False
+                )
+                self._freeze(config, checked.environment)
+                self._keep(config, route)
+                self._applied = checked
+            if self.config is None or self.route is None:
+                raise self._explain_timeout()
+            if self.current is not self.route and self.route.knowledge.is_superseded:
+                self.route = self._routes.renew_route(self.route)
+            config, route = self.config, self.route
+            ignored = (*config.ignored, *self.connector.list_unused(config))
+            reported, self._reported = self._reported, ignored
+        # Not under the lock: this runs the application's log handlers.
+        if ignored != reported:
+            replace(config, ignored=ignored).report_ignored()
+        return route
 
     def has_same_variables(self, other: Settings) -> bool:
         """Return whether ``other`` was read with the same environment variables."""
@@ -137,12 +343,16 @@ class Settings:
     def adopt(self, other: Settings) -> None:
         """Replace this object's configuration, route and environment with those of ``other``.
 
-        ``other`` must be a `copy` of this object that has read its settings successfully.
+        ``other`` must be a result of `copy_for_refresh` whose check has succeeded.
         """
         assert other.config is not None and other.route is not None  # noqa: PT018
         self.search, self._environment = other.search, other._environment
-        self._overruled = other._overruled
-        self._keep(other.config, other.route)
+        self._overruled, self._paths, self._reported = (
+            other._overruled,
+            other._paths,
+            other._reported,
+        )
+        self._replace(other.config, other.route)
 
     def note_served(self, former: Route, route: Route) -> None:
         """Send new checkouts over ``route`` instead of ``former``, now that ``route`` has worked.
@@ -152,9 +362,21 @@ class Settings:
         if self.current is former:
             self.current = route
 
+    def _is_named_by_variable(self, environment: Environment) -> bool:
+        variable = environment.environ.get(SERVERNAME_VARIABLE, "").strip()
+        return bool(variable) and self.search["servers"] is None and not self.search["ini"]
+
+    def _replace(self, config: Config, route: Route) -> None:
+        """Keep settings that no check has read. If they differ, the next check reads the files."""
+        is_changed = route is not self.route or config != self.config
+        self._keep(config, route)
+        if is_changed:
+            self._checked = None
+
     def _keep(self, config: Config, route: Route) -> None:
-        variable = self._environment.environ.get(SERVERNAME_VARIABLE, "").strip()
-        is_given = self.search["servers"] is not None or bool(variable and not self.search["ini"])
+        is_given = self.search["servers"] is not None or self._is_named_by_variable(
+            self._environment
+        )
         self.is_fixed = is_given and route.address.ca_content is None
         self.config = config
         self.route = route
@@ -168,14 +390,16 @@ class Settings:
         """
         variables = dict(live.environ)
         for name in PATH_VARIABLES:
-            if variables.get(name, "").strip():
-                variables[name] = make_absolute(variables[name].strip())
+            if (path := variables.get(name, "")).strip():
+                variables[name] = self._paths[path] = make_absolute(path.strip())
         self.search = {**self.search, "ini": make_absolute(self.search["ini"])}
         self._environment = replace(live, environ=variables)
         # A search that ended before these folders has not loaded platformdirs, which takes time.
         if config.source.startswith((USER_DIRECTORY, SITE_DIRECTORY)):
             folders = live.config_directories(check_search(self.search["app"], None)[0])
             self._environment = replace(self._environment, config_directories=lambda _: folders)
+
+    # --- rereads ---
 
     def may_leave(self, route: Route) -> bool:
         """Return whether reading the settings again could give a route other than ``route``."""
@@ -203,12 +427,9 @@ class Settings:
         No new read starts if one began within the last ``fresh_s`` seconds. The waiting ends at the
         latest ``wait_s`` seconds after the read began, even if the read has not finished.
         """
-        now, pause_s = monotonic(), FIRST_POLL_S
-        self.start_reading(now - fresh_s)
+        self.start_reading(monotonic() - fresh_s)
         until = self._read_at + wait_s
-        while self._is_reading and now < until:
-            now = yield from sleep(now, min(until, now + pause_s))
-            pause_s = min(2 * pause_s, POLL_S)
+        yield from poll_flow(lambda: not self._is_reading, lambda: until)
 
     def _read_on_thread(self) -> None:
         try:
@@ -224,14 +445,14 @@ class Settings:
         """Read the INI files again. If they are unusable, raise ConfigError and change nothing."""
         found = find_servername(**self.search, environment=self._environment)
         self._check_not_replaced(found)
-        if self._overruled == _name_version(found):
+        if self._overruled == name_version(found):
             return
         self._overruled = None
         is_first = self.config is None
         route = self._routes.find_route(found, self.connector, self.route, checks=not is_first)
         if is_first:
             self._freeze(found, self._environment)
-        self._keep(found, route)
+        self._replace(found, route)
 
     def _note_failure(self, error: ConfigError) -> None:
         if self.config is not None and self.error is None:
@@ -246,60 +467,37 @@ class Settings:
         example, if the file is deleted at 12:00:00, a read at 12:00:04 raises, and a read at
         12:00:11 accepts the other file. A file that has lost its SERVERNAME counts as missing too.
         """
-        if (path := _find_gone_file(self.config, found)) is None:
+        if (path := find_gone_file(self.config, found)) is None:
             return
         now = monotonic()
         if self._gone_at is None:
             # The file went when its folder was last changed, but not before the last good read.
-            self._gone_at = min(now, max(self._found_at, now - _measure_age_s(path)))
+            self._gone_at = min(now, max(self._found_at, now - measure_age_s(path)))
         if now < self._gone_at + GONE_S:
             raise ConfigError(
                 f"{path} is gone, or names no server. Other files count after {GONE_S:g} s."
             )
 
 
-def _name_version(config: Config) -> object:
-    """Return a fingerprint of the INI files from which ``config`` was read.
-
-    The fingerprint changes when one of these files changes, or when this process saves any INI
-    file.
-    """
-    return config.servername, config.mtime_ns, config.size_bytes, config.site_file, len(saved_files)
+def _is_current(checked: _Checked) -> bool:
+    """Return whether a check would still find the same files, unchanged. Blocks."""
+    if checked.file_stamps is None or checked.search_stamp != stamp_search():
+        return False
+    return checked.file_stamps == stamp_files(checked.config)
 
 
-def _find_gone_file(former: Config | None, found: Config) -> str | None:
-    """Return the path of an INI file that has gone between two reads of the settings, or None.
-
-    ``former`` is the result of the earlier read, and ``found`` of the later. Two files are checked:
-    the file that set SERVERNAME, and the site's file that supplied further settings.
-    """
-    if former is None:
-        return None
-    if any(step.place == former.source for step in found.trail[:-1]):
-        return former.path
-    is_alone = found.source == former.source and found.site_file is None
-    return former.site_file[0] if is_alone and former.site_file else None
+def _hide_files(environment: Environment) -> Environment:
+    """Return a copy of ``environment`` in which the search finds no INI file."""
+    return replace(
+        environment,
+        environ={**environment.environ, INI_VARIABLE: ""},
+        application_directory=lambda: None,
+        config_directories=lambda _: (),
+    )
 
 
-def _measure_age_s(path: str) -> float:
-    """Return how many seconds ago a file was changed. If it is gone, use the time of its folder."""
-    for each in (Path(path), *Path(path).parents):
-        with suppress(OSError):
-            return wall_clock.read_clock() - each.stat().st_mtime
-    return 0.0
-
-
-def make_absolute(path: Any) -> Any:
-    """Return a path as an absolute one; any other value, such as None, is returned unchanged."""
-    if not (isinstance(path, (str, os.PathLike)) and (text := os.fspath(path))):
-        return path
-    try:
-        return _normalize_if_absolute(text) or str(Path(text).absolute())
-    except (OSError, TypeError):  # the directory was deleted, or the path is of bytes
-        return path
-
-
-@lru_cache(maxsize=64)  # pathlib would take a third of the time of a call of ``seat``
-def _normalize_if_absolute(text: str) -> str | None:
-    path = Path(text)
-    return str(path) if path.is_absolute() else None
+def _detach(error: ConfigError) -> ConfigError:
+    """Copy an error without its traceback, which would keep the caller's objects alive."""
+    other = copy(error)
+    other.__cause__ = error.__cause__
+    return other

@@ -18,13 +18,13 @@ from typing import Any, NamedTuple
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout
 from palclient.client.client import Client
 from palclient.client.default_clients import MOST_KEPT, get_default, keep_latest, read_variables
+from palclient.client.file_versions import make_absolute
 from palclient.client.lease import Lease
 from palclient.client.origin import get_origin
-from palclient.client.settings import make_absolute
 from palclient.core.checkout import WaitLimits
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_states import Phase
-from palclient.errors import ConfigError, LeaseLost, PalError, TriadUnavailable
+from palclient.errors import LeaseLost, PalError, TriadUnavailable
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
@@ -72,35 +72,31 @@ def share_lease(
     wanted = (feature, arguments["version"], arguments["count"], parse_access_key(access_key))
     given = (servers, make_absolute(ini), app, ini_names, publisher_keys, license_file, trial_file)
     named, variables = (wanted, repr(given)), read_variables()
-    try:
-        client = get_default(
-            Client,
-            servers=servers,
-            ini=ini,
-            app=app,
-            ini_names=ini_names,
-            publisher_keys=publisher_keys,
-            access_key=access_key,
-            license_file=license_file,
-            trial_file=trial_file,
-            variables=variables,
-        )
-    except ConfigError:
-        # While the INI file is gone or half written, callers still join the seat that the process
-        # holds.
-        if (seat := _Call(named, variables).find_used_seat()) and (shared := seat.join(user)):
-            return SharedLease(shared, user)
-        raise
-    config, address = client._shared.found, None  # noqa: SLF001 - private to this package
-    if config is not None:
-        with suppress(ConfigError):  # the checkout raises it again, unless it has a license file
-            address = client._shared.open().route.address  # noqa: SLF001
-    if config is None or address is None:
-        call = _Call(named, variables)
-    else:
+    call = _Call(named, variables)
+    # Joining reads no file, so it works while the INI file is gone, half written or hung.
+    if (seat := call.find_used_seat()) and (shared := seat.join(user)):
+        return SharedLease(shared, user)
+    client = get_default(
+        Client,
+        servers=servers,
+        ini=ini,
+        app=app,
+        ini_names=ini_names,
+        publisher_keys=publisher_keys,
+        access_key=access_key,
+        license_file=license_file,
+        trial_file=trial_file,
+        variables=variables,
+    )
+    sources, opener = client._sources, client._shared  # noqa: SLF001 - private to this package
+    session, settings, left_s = opener.open_within(
+        limits.timeout_s, needs_servers=not sources.has_files
+    )
+    limits = WaitLimits(timeout_s=left_s, wait_s=limits.wait_s)
+    if session.has_servers and (config := settings.config) is not None:
         # A key that was given must not change with the file of another caller.
-        kind = (wanted, client._sources, os.environ.get(ACCESS_KEY_VARIABLE))  # noqa: SLF001
-        call = _Call(named, variables, kind, address, make_absolute(config.path))
+        kind = (wanted, sources, os.environ.get(ACCESS_KEY_VARIABLE))
+        call = _Call(named, variables, kind, session.route.address, make_absolute(config.path))
     checkout = partial(client.checkout, feature, **arguments)
     return SharedLease(call.find_seat().acquire(user, checkout, limits, call, client), user)
 

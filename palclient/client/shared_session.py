@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import NamedTuple
 
 from palclient import logs
-from palclient.client.arguments import describe_process, make_closed_error
+from palclient.client.arguments import DEFAULT_TIMEOUT_S, describe_process, make_closed_error
 from palclient.client.family import Family
-from palclient.client.route import Connector
+from palclient.client.route import Route
 from palclient.client.session import Session, open_session
-from palclient.client.settings import Settings
-from palclient.config import Config, TypedServers
+from palclient.client.settings import BLOCK_S, Settings
+from palclient.core.flow import Flow
 from palclient.errors import ConfigError
 from palclient.models import Holder
 from palclient.runtime import process_exit
+from palclient.runtime.threads import run
 
 
 class FamilySlot:
@@ -32,75 +33,124 @@ class FamilySlot:
         self.is_closed = False
 
 
+class Opened(NamedTuple):
+    """What a call begins with: its session, its settings, and the rest of its timeout."""
+
+    session: Session
+    settings: Settings
+    timeout_s: float
+
+
+class Opening(NamedTuple):
+    """A flow that waits for the settings, and the transport with which to run it."""
+
+    flow: Flow[Opened]
+    transport: Route
+
+
 class SharedSession:
     """Opens a client's session on first use. Clients made by ``with_options`` share this object.
 
     Attributes:
-        found: For a client that ``palclient.checkout`` has created, the configuration that was read
-            for it beforehand. None for other clients.
-        typed: The servers that the user has typed into the dialog, if ``found`` was made from them.
-        settings: The client's `Settings`; set by `open`.
-        holder: The user, host and process to name in checkouts; set by `open`.
+        settings: The client's `Settings`; a forked child replaces them.
+        holder: The user, host and process to name in checkouts; set on first use.
     """
 
-    settings: Settings
     holder: Holder
-    _family: Family[Session]
 
-    def __init__(self, search: Mapping[str, Any], connector: Connector, slot: FamilySlot) -> None:
+    def __init__(self, settings: Settings, slot: FamilySlot) -> None:
         self.slot = slot
-        self.found: Config | None = None
-        self.typed: TypedServers | None = None
-        self._search = search
-        self._connector = connector
+        self.settings = settings
+        self._family: Family[Session] | None = None
         self._session: Session | None = None
-        self._applied: Config | None = None
         self._waiting: list[Callable[[Session], None]] = []
 
     def open(self, *, needs_servers: bool = True) -> Session:
-        """Return the session on which the client begins new operations; open it on first use.
+        """Return the session on which the client begins new operations. See `begin`; blocks."""
+        return self.open_within(DEFAULT_TIMEOUT_S, needs_servers=needs_servers).session
 
-        Raises ClientClosed if the client is closed. If the configuration is missing or invalid,
-        this raises ConfigError, unless ``needs_servers`` is False. It then returns a session that
-        has no servers, for leases on a local license or trial.
+    def open_within(
+        self, timeout_s: float, *, needs_servers: bool = True, may_block: bool = False
+    ) -> Opened:
+        """Do what `begin` does, and wait for the settings on the calling thread."""
+        begun = self.begin(timeout_s, BLOCK_S, needs_servers=needs_servers, may_block=may_block)
+        return begun if isinstance(begun, Opened) else run(*begun)
+
+    def begin(
+        self,
+        timeout_s: float,
+        block_s: float = 0.0,
+        *,
+        needs_servers: bool = True,
+        may_block: bool = False,
+    ) -> Opened | Opening:
+        """Open the session for a call, or return the flow that does so once the settings are read.
+
+        Args:
+            timeout_s: The call's timeout, which includes the wait for the settings.
+            block_s: How long to block for the settings before returning a flow.
+            needs_servers: If False, unusable settings give a session without servers, for leases
+                on a local license or trial.
+            may_block: Whether this thread may itself access a file that has just responded.
+
+        Raises:
+            ClientClosed: The client is closed.
+            ConfigError: The settings are missing or invalid, or their files do not respond.
         """
+        session, settings = self._session, self.settings
+        if (
+            session is not None
+            and session.route is settings.current
+            and not (self.slot.is_closed or session.is_retired or session.is_foreign)
+            and (not settings.is_default or settings.is_unchanged(may_block=may_block))
+        ):
+            return Opened(session, settings, timeout_s)
+        family = self._join_family()
+        if self._needs_check and (
+            check := self.settings.check(timeout_s, block_s, lambda: self.slot.is_closed)
+        ):
+            return Opening(self._open_after(check, needs_servers=needs_servers), family.unset_route)
+        return self._open_now(timeout_s, needs_servers=needs_servers)
+
+    @property
+    def _needs_check(self) -> bool:
+        return self.settings.is_default or self.settings.current is None
+
+    def _join_family(self) -> Family[Session]:
+        """Return the client's family in this process. Raises ClientClosed."""
         with self.slot.mutex.lock:
             if self.slot.is_closed:
                 raise make_closed_error()
-            session = self._session
-            if session is None or session.is_foreign:
-                self._begin_in_this_process()
-            elif self._is_in_force(session):
-                return session
-            session = self._session = self._configure(needs_servers=needs_servers)
-            self._announce(session)
-            return session
+            family = self.slot.family
+            if family is None or family.pid != os.getpid():
+                family = self.slot.family = self.slot.new_family()
+            if family is not self._family:
+                logs.show_if_asked()
+                self.settings = self.settings.copy_for_process(family)
+                self.holder = describe_process()
+                self._family = family
+            return family
 
-    def _is_in_force(self, session: Session) -> bool:
-        is_current = session.route is self.settings.current and self._applied is self.found
-        return is_current and not session.is_retired
+    def _open_after(self, check: Flow[float], *, needs_servers: bool) -> Flow[Opened]:
+        return self._open_now((yield from check), needs_servers=needs_servers)
 
-    def _begin_in_this_process(self) -> None:
-        family = self.slot.family
-        if family is None or family.pid != os.getpid():
-            family = self.slot.family = self.slot.new_family()
-        self._family = family
-        logs.show_if_asked()
-        self.settings = Settings(self._search, self._connector, family)
-        self.settings.is_default = self.found is not None
-        self.holder = describe_process()
-
-    def _configure(self, *, needs_servers: bool) -> Session:
-        settings, found = self.settings, self.found
-        if settings.current is None or self._applied is not found:
+    def _open_now(self, timeout_s: float, *, needs_servers: bool) -> Opened:
+        family, settings = self._join_family(), self.settings
+        route = settings.current
+        if self._needs_check:
             try:
-                settings.current = settings.read_first(found, self.typed)
-            except ConfigError:
+                route = settings.current = settings.apply()
+            except ConfigError as error:
+                settings, route = settings.without_servers(error), None
                 if needs_servers:
                     raise
-                return open_session(self._family, self._family.unset_route)
-            self._applied = found
-        return open_session(self._family, settings.current)
+        with self.slot.mutex.lock:
+            # Under the lock, so that `close` either finds the new session or prevents it.
+            if self.slot.is_closed:
+                raise make_closed_error()
+            session = self._session = open_session(family, route or family.unset_route)
+            self._announce(session)
+        return Opened(session, settings, timeout_s)
 
     def list_sessions(self) -> list[Session]:
         """Return the client's sessions that are open in this process, without opening a new one."""

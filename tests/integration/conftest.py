@@ -24,5 +24,4 @@ def _close_clients():
         if thread.name == "palclient-closing" and thread.is_alive():
             thread.join(LIMIT_S)  # it gives up after 2 s
     default_clients._default_clients.clear()
-    default_clients._default_configs.clear()
     shared_seat._seats.clear()

@@ -33,11 +33,10 @@ def environ(tmp_path, monkeypatch):
         ),
         registry=tuple,
     )
-    for module in ("config", "user_settings"):
+    for module in ("config", "user_settings", "client.settings"):
         monkeypatch.setattr(f"palclient.{module}.get_environment", lambda: environment)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(states, "QUIET_S", 0.0)
-    monkeypatch.setattr("palclient.client.default_clients._default_configs", {})
     monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
     yield environment.environ
     for client in clients.values():

@@ -16,7 +16,6 @@ def _own_settings(monkeypatch, tmp_path):
     for name, value in home(tmp_path).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setattr(default_clients, "_default_clients", clients := {})
-    monkeypatch.setattr(default_clients, "_default_configs", {})
     yield
     for client in clients.values():
         if isinstance(client, Client):

@@ -1,6 +1,8 @@
 """However many paths and arguments a process has used, its threads and descriptors stay few."""
 
 import os
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -8,8 +10,9 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient.client import default_clients, session, shared_seat
+from palclient.runtime import event_dispatch
 from tests.support.license_sources import _own_settings  # noqa: F401 - a fixture
-from tests.support.processes import wait_until
+from tests.support.processes import LIMIT_S, clean_environment, wait_until
 
 FILES = 40
 
@@ -42,7 +45,7 @@ def test_files_that_name_one_server_share_a_thread_and_a_connection(files):
     leases = [palclient.checkout("F", ini=path) for path in files]
     assert len({lease._session for lease in leases}) == 1
     assert count_threads("renewal") <= before + 1
-    assert len(default_clients._default_clients) == len(default_clients._default_configs) == 4
+    assert len(default_clients._default_clients) == 4
     for lease in leases:
         assert lease.valid
         lease.checkin()
@@ -75,3 +78,66 @@ def test_other_settings_for_each_call_leave_few_threads_and_descriptors(triad):
     # A connection has a descriptor at each end, and a renewal thread has two.
     wait_until(lambda: count()[1] <= descriptors + 4 * most + 8, "the sessions are retired")
     wait_until(lambda: count()[0] <= threads + 2 * most, "their threads have ended")
+
+
+@pytest.mark.parametrize("function", [palclient.checkout, palclient.seat])
+def test_a_blocked_listener_does_not_delay_another_clients_events(files, function):
+    release, heard, delayed = threading.Event(), [], []
+
+    def block(event):
+        release.wait(2 * LIMIT_S)
+        delayed.append(type(event))
+
+    try:
+        for _ in range(2):
+            palclient.checkout("F", ini=files[0], on_event=block).checkin()
+        with function("F", ini=files[1], on_event=heard.append) as lease:
+            lease._session._report(palclient.Resumed(gap_s=3))
+            wait_until(lambda: len(heard) >= 2, "the other listener has its events")
+    finally:
+        release.set()
+    wait_until(lambda: len(delayed) >= 4, "the blocked listener has caught up")
+    assert delayed == [palclient.Acquired, palclient.Returned] * 2
+
+
+def test_few_listener_threads_stay_idle(files, monkeypatch):
+    monkeypatch.setattr(event_dispatch, "EMPTY_S", 2 * LIMIT_S)
+    before, heard = count_threads("events"), []
+    for path in files[:8]:
+        palclient.checkout("F", ini=path, on_event=heard.append).checkin()
+    wait_until(lambda: len(heard) >= 16, "all events are delivered")
+    wait_until(
+        lambda: count_threads("events") <= before + event_dispatch.MOST_IDLE,
+        "the other threads exit",
+    )
+
+
+FORK_AFTER_CHDIR = """
+import os, sys
+from palclient import Client
+client = Client(ini=sys.argv[1] or None)
+with client.checkout("F") as lease:
+    os.chdir("..")
+    lease.refresh()
+if os.fork() == 0:
+    with client.checkout("F") as lease:
+        print(lease.valid, flush=True)
+    os._exit(0)
+os.wait()
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.parametrize("is_variable", [False, True])
+def test_a_relative_path_survives_chdir_and_fork(files, is_variable):
+    ini = files[0]
+    result = subprocess.run(
+        [sys.executable, "-c", FORK_AFTER_CHDIR, "" if is_variable else ini.name],
+        cwd=ini.parent,
+        env=clean_environment({"PALCLIENT_INI": ini.name} if is_variable else {}),
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        check=False,
+    )
+    assert result.stdout == "True\n", result.stderr

@@ -32,7 +32,6 @@ def folders(triads, tmp_path, monkeypatch):
     """The folder of each product. Their files have the same names, sizes and times."""
     for name, value in (home(tmp_path) | dict.fromkeys(VARIABLES, "")).items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(default_clients, "_default_configs", {})
     monkeypatch.setattr(default_clients, "_default_clients", {})
     found = {app: user_config_path(app, appauthor=False, ensure_exists=True) for app in triads}
     for app, folder in found.items():

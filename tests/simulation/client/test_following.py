@@ -44,7 +44,7 @@ pytestmark = pytest.mark.usefixtures("own_default_clients")
 def test_a_lease_that_is_renewed_stays_and_reads_no_file(day, monkeypatch):
     lease, new = day.checkout(), day.admin.move(TWO)
     monkeypatch.setattr(settings, "find_servername", None)
-    monkeypatch.setattr(settings.Config, "is_outdated", None)
+    monkeypatch.setattr(settings, "stamp_files", None)
     monkeypatch.setattr(settings, "start_thread", None)
     assert day.stays_valid(lease)
     assert (day.old.in_use(), new.in_use(), str(day.client.config.servername)) == (1, 0, SERVERNAME)
@@ -687,7 +687,7 @@ def test_a_status_shows_the_new_servers_although_they_do_not_serve(day):
 def test_calls_that_succeed_read_no_file(day, monkeypatch):
     day.client.status()
     monkeypatch.setattr(settings, "start_thread", None)
-    monkeypatch.setattr(settings.Config, "is_outdated", None)
+    monkeypatch.setattr(settings, "stamp_files", None)
     lease = day.checkout()
     lease.borrow(for_s=600)
     lease.return_borrowed()
@@ -940,7 +940,7 @@ def test_idle_sessions_are_retired_and_one_with_a_lease_is_not(day):
 
 def test_a_checkout_that_began_on_a_session_that_is_retired_meanwhile_is_closed_with_it(day):
     own, flow = day.client._begin_checkout(
-        palclient.Lease, None, feature="F", version="0", count=1, timeout=5
+        day.client._open(None), palclient.Lease, None, feature="F", version="0", count=1, timeout=5
     )
     own.retire()
     day.office.keep(day.office._call(flow, own.transport))
@@ -992,7 +992,7 @@ def test_a_checkout_does_not_follow_the_file_of_another_that_shares_its_session(
     day.old.is_off = True
     own = palclient.client.client.default_client(**day.admin.arguments)
     first, flow = own._begin_checkout(
-        palclient.Lease, None, feature="F", version="0", count=1, timeout=9
+        own._open(None), palclient.Lease, None, feature="F", version="0", count=1, timeout=9
     )
     day.office.add_task(
         day.office.running, flow, first.transport, lambda lease, _: day.office.keep(lease)
@@ -1019,7 +1019,9 @@ def test_typed_servers_count_until_they_are_saved_or_the_file_changes(day, monke
     day.office._call(flow, own.transport)
     new.is_off = True
     if end == "saved":
-        monkeypatch.setattr(settings, "saved_files", ["a file that was deleted again"])
+        monkeypatch.setattr(
+            "palclient.client.file_versions.saved_files", ["a file that was deleted again"]
+        )
     elif end == "changed and back":
         day.admin.write()
         day.office.wait(TTL_S / 2)

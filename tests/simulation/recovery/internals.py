@@ -19,7 +19,6 @@ def isolate_clients(patch):
     """
     for module, name in (
         (default_clients, "_default_clients"),
-        (default_clients, "_default_configs"),
         (shared_seat, "_seats"),
     ):
         if hasattr(module, name):

@@ -15,7 +15,6 @@ from palserver.model.requests import Usage
 def own_default_clients(monkeypatch):
     """Keep the clients and seats of ``checkout`` and ``seat`` out of other tests."""
     monkeypatch.setattr(default_clients, "_default_clients", {})
-    monkeypatch.setattr(default_clients, "_default_configs", {})
     monkeypatch.setattr(shared_seat, "_seats", {})
 
 

@@ -20,7 +20,7 @@ from palclient.core.lease_states import Phase
 from palclient.core.protocol import format_id
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms import clock
-from palclient.runtime import process_exit, renewal_thread, threads
+from palclient.runtime import file_call, process_exit, renewal_thread, threads
 from palclient.runtime.flow_run import FlowRun
 from palserver.web.protocol import encoded
 from palserver.wire import codec
@@ -190,7 +190,7 @@ class Office:
         }
         by_id = {id(real): virtual for real, virtual in swaps.items()}
         modules = [each for name, each in sys.modules.items() if "palclient.client." in name]
-        for module in (*modules, folders, renewal_thread):
+        for module in (*modules, folders, file_call, renewal_thread):
             for name, value in tuple(vars(module).items()):
                 if id(value) in by_id and module.__name__.startswith("palclient"):
                     patch(module, name, by_id[id(value)])
@@ -206,7 +206,8 @@ class Office:
         patch(borrowed_files, "try_lock", lock)
         patch(borrowed_files, "wait_for_shared_lock", lambda file, _: lock(file, shared=True))
         self._replace_transport(patch)
-        patch(settings, "start_thread", lambda read, _: read())
+        for module in (settings, file_call):
+            patch(module, "start_thread", lambda read, _: read())
         patch(process_exit, "register", lambda _: None)
         patch(session.Session, "close_later", lambda _: False)
         patch(renewal_thread, "Loop", lambda transport, **_: Thread(self, transport))

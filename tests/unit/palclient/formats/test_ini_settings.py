@@ -117,7 +117,8 @@ def test_a_setting_in_a_file_that_is_passed_over_is_named(ini):
 def test_the_library_the_command_and_the_doctor_say_it(ini, caplog, capsys, monkeypatch):
     """The library also in a program that has no log."""
     said = "line 3: This TLS is ignored"
-    get_default(Client, ini=ini).close()
+    with get_default(Client, ini=ini) as client:
+        assert client.config.ignored
     assert said in caplog.text
     assert cli.main(["config", "--ini", str(ini)]) == 0
     assert capsys.readouterr().err.count(said) == 1
