@@ -1,0 +1,186 @@
+"""Each option takes effect in each call that accepts it, both blocking and asynchronous."""
+# ruff: noqa: F811 - fixtures
+
+from collections.abc import Coroutine
+from functools import partial
+
+import pytest
+
+import palclient
+from palclient import AsyncClient, CheckoutDenied, Client, Holder, SeatsTaken, TriadUnavailable
+from palclient.client import async_client
+from palclient.issuing import PublisherKey
+from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
+from tests.support.virtual.moving_site import own_default_clients  # noqa: F401 - a fixture
+from tests.support.virtual.office import SERVERNAME, TTL_S
+from tests.support.virtual.redirects import ONE, day  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.usefixtures("own_default_clients")
+
+
+@pytest.fixture(autouse=True)
+def _run_coroutines_on_the_virtual_clock(day, monkeypatch):
+    async def run(*arguments):
+        return day.office._call(*arguments)
+
+    monkeypatch.setattr(async_client, "run", run)
+
+
+def finish(result):
+    """Return the result of a blocking or asynchronous call."""
+    if not isinstance(result, Coroutine):
+        return result
+    with pytest.raises(StopIteration) as end:
+        result.send(None)
+    return end.value.value
+
+
+def time_failure(day, error, call):
+    began = day.office.now
+    with pytest.raises(error):
+        finish(call())
+    return pytest.approx(day.office.now - began, abs=0.3)
+
+
+def cut_off(day, seconds=3600):
+    """Drop the responses of the servers."""
+    computer = day.office.running.computer
+    computer.trouble, computer.trouble_until = "deaf", day.office.now + seconds
+
+
+@pytest.fixture(params=[Client, AsyncClient])
+def client(request, day):
+    return request.param(**day.admin.arguments)
+
+
+@pytest.fixture(params=["checkout", "acheckout", "seat", "Client", "AsyncClient"])
+def checkout(request, day):
+    """Return a function that checks out with the client's ``settings`` and the call's options."""
+    entry = getattr(palclient, request.param)
+
+    def checkout(settings=None, **options):
+        settings = day.admin.arguments | (settings or {})
+        call = entry(**settings).checkout if isinstance(entry, type) else partial(entry, **settings)
+        lease = finish(call("F", **options))
+        day.office.keep(lease._shared.lease if request.param == "seat" else lease)
+        return lease
+
+    return checkout
+
+
+def test_version_count_ttl_and_reacquire_of_a_checkout(day, checkout):
+    with pytest.raises(CheckoutDenied, match="version"):
+        checkout(version="99")
+    lease = checkout(count=2, ttl=TTL_S - 5, reacquire="never")
+    assert (day.old.in_use(), lease.grant.ttl_s) == (2, TTL_S - 5)
+    cut_off(day, TTL_S)
+    assert (day.stays_valid(lease), lease.valid) == (False, False)
+
+
+def test_wait_and_timeout_of_a_checkout(day, checkout):
+    day.checkout(count=2)
+    assert time_failure(day, SeatsTaken, lambda: checkout(wait=4)) == 4
+    cut_off(day)
+    assert time_failure(day, TriadUnavailable, lambda: checkout(timeout=3)) == 3
+
+
+def test_offline_of_a_checkout(day, checkout):
+    day.client.borrow("F", for_s=600)
+    other = day.checkout(offline="never")
+    with pytest.raises(SeatsTaken):
+        checkout(offline="never")
+    other.checkin()
+    assert checkout(offline="prefer").is_borrowed
+
+
+def test_the_search_and_the_keys_of_a_checkout(day, checkout):
+    write(day.folder / "site", day.admin.ini.read_bytes(), "Sketch/own.ini")
+    day.admin.secure(has_tls=False)
+    with pytest.raises(TriadUnavailable):
+        checkout({"publisher_keys": [PublisherKey.generate().public]}, timeout=0)
+    day.office.wait(2 * TTL_S)
+    for search in ({"app": "Sketch", "ini_names": ["own.ini"]}, {"servers": SERVERNAME}):
+        assert checkout({"ini": None, "access_key": day.admin.key, **search}).valid
+
+
+def test_the_local_files_of_a_checkout(day, checkout):
+    day.with_trial()
+    assert checkout({"license_file": day.folder / "trial.lic"}).is_trial
+    day.old.is_off = True
+    assert checkout({"trial_file": day.folder / "trial.lic"}, timeout=0).is_trial
+
+
+def test_the_options_of_borrowing(day, client):
+    with pytest.raises(CheckoutDenied, match="version"):
+        finish(client.borrow("F", for_s=600, version="99"))
+    loan = finish(client.borrow("F", for_s=600, count=2))
+    assert (loan.count, loan.until.timestamp()) == (
+        2,
+        pytest.approx(day.office.wall_s + 600, abs=2),
+    )
+
+
+@pytest.mark.parametrize("name, arguments", [("checkout", {}), ("borrow", {"for_s": 600})])
+def test_the_holder_of_a_call(day, client, name, arguments):
+    day.checkout(count=2)
+    holder = Holder(user="guest", host="pc", display="", pid=1, app="sketch")
+    with pytest.raises(SeatsTaken, match="user 'guest'"):
+        finish(getattr(client.with_options(holder=holder), name)("F", **arguments))
+
+
+@pytest.mark.parametrize("name", ["usage", "borrow", "return_borrowed"])
+@pytest.mark.parametrize("is_default", [False, True])
+def test_the_timeout_of_a_clients_call(day, client, name, is_default):
+    finish(client.borrow("F", for_s=600))
+    arguments = {"usage": {}, "borrow": {"feature": "F", "for_s": 900}}.get(name, {"feature": "F"})
+    call = getattr(client.with_options(timeout=5), name)
+    cut_off(day)
+    call = partial(call, **arguments, timeout=None if is_default else 3)
+    assert time_failure(day, TriadUnavailable, call) == (5 if is_default else 3)
+
+
+def test_the_timeout_of_status(day, client):
+    cut_off(day)
+    began = day.office.now
+    assert finish(client.status(timeout=0.5)).master is None
+    assert day.office.now - began == pytest.approx(0.5, abs=0.1)
+
+
+@pytest.mark.parametrize("name, arguments", [("borrow", {"for_s": 900}), ("return_borrowed", {})])
+def test_the_timeout_of_a_leases_call(day, client, name, arguments):
+    lease = day.office.keep(finish(client.checkout("F")))
+    loan = finish(lease.borrow(for_s=600))
+    assert loan.until.timestamp() == pytest.approx(day.office.wall_s + 600, abs=2)
+    cut_off(day)
+    assert (
+        time_failure(day, TriadUnavailable, lambda: getattr(lease, name)(timeout=3, **arguments))
+        == 3
+    )
+
+
+def test_the_options_of_refresh_and_checkin(day, client):
+    lease = day.office.keep(finish(client.checkout("F", timeout=5)))
+    day.admin.move(ONE).take("theirs", for_s=3600)
+    assert time_failure(day, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
+    cut_off(day)
+    assert time_failure(day, TriadUnavailable, lambda: lease.refresh(timeout=3)) == 3
+    assert time_failure(day, TriadUnavailable, lease.refresh) == 5
+    began = day.office.now
+    finish(lease.checkin(wait=False))
+    assert (day.office.now, lease.valid) == (began, False)
+
+
+@pytest.mark.parametrize("through", ["lease", "client"])
+@pytest.mark.parametrize("reacquire", ["auto", "never"])
+def test_borrowing_moves_a_lease_to_other_servers_only_if_it_reacquires(
+    day, client, through, reacquire
+):
+    lease = day.office.keep(finish(client.with_options(reacquire=reacquire).checkout("F")))
+    new, day.old.is_off = day.admin.move(ONE), True
+    borrow = lease.borrow if through == "lease" else partial(client.borrow, "F")
+    if reacquire == "auto":
+        finish(borrow(for_s=600))
+    else:
+        with pytest.raises(TriadUnavailable):
+            finish(borrow(for_s=600, timeout=2))
+    assert new.in_use() == lease.is_borrowed == (reacquire == "auto")
