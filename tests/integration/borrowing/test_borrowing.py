@@ -515,6 +515,7 @@ def test_a_seat_without_an_answer_can_be_given_back_later(triad: FakeTriad) -> N
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="POSIX only: fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 def test_a_forked_child_does_not_keep_the_seat_in_use(triad: FakeTriad) -> None:
     """A child owns nothing of its parent's."""
     with Client(triad.servername) as client:

@@ -127,8 +127,11 @@ def test_the_code_of_a_crash_is_passed_on(may_stop):
 
 
 @pytest.mark.parametrize("name", ["no-such-program", "no-such-job.cmd"])
-def test_a_missing_command_gives_127_also_if_it_may_be_stopped(name, capfd):
+def test_a_missing_command_gives_127_also_if_it_may_be_stopped(name, capfd, monkeypatch):
     """On Windows another process starts it then."""
+    # A folder on the PATH that the user cannot enter would turn the error into 126.
+    readable = [folder for folder in os.get_exec_path() if os.access(folder, os.X_OK)]
+    monkeypatch.setenv("PATH", os.pathsep.join(readable))
     assert ChildProcess([name], may_stop=True).run() == 127
     assert f"palclient: {name}: " in capfd.readouterr().err
 
