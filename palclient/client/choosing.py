@@ -151,7 +151,9 @@ class Choice:
         error.advice = "\n".join([*self.loan_problems, error.advice])
         refusal = choose_refusal(refusals.get(Source.FILE), refusals.get(Source.TRIAL), self.answer)
         if refusal is not None:
-            error.local_license, error.args = refusal, (f"{refusal.message}\n{error.message}",)
+            from palclient.client.local.renewal_failure import add_refusal
+
+            add_refusal(error, refusal, self.origin.sources.license_file)
         return error
 
     def _try_local(self, source: Source) -> bool:
