@@ -30,46 +30,47 @@ def checkout(
     license_file: "str | os.PathLike[str] | None" = None,
     trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Lease":
-    """Check out ``count`` seats of ``feature``, and renew them until the lease is returned.
+    """Check out ``count`` seats of ``feature`` and renew them until check-in.
 
-    SERVERNAME is taken from ``servers``, from the INI file ``ini``, or from the default places.
-    All checkouts of the process with the same settings share one client. Blocks for at
-    most ``timeout`` plus ``wait`` seconds.
+    SERVERNAME is taken from ``servers``, from the INI file ``ini``, or from the default locations.
+    Checkouts in one process with the same settings share one client. Blocks for at most ``timeout``
+    plus ``wait`` seconds.
 
     Args:
         feature: The name in the FEATURE line of the license file.
-        version: The lowest acceptable version of the feature.
-        count: The number of seats, from 1.
-        servers: ``port@host``, or three of them separated by commas; overrides all other places.
+        version: The minimum version of the feature.
+        count: The number of seats, at least 1.
+        servers: ``port@host``, or three of them separated by commas; overrides all other sources.
         ini: The path of an INI file that sets SERVERNAME.
-        app: The product whose configuration directories are searched; default ``palclient``.
+        app: The application whose configuration directories are searched; default ``palclient``.
         ini_names: The file names to search for; default ``Palisade_NetworkClient.ini`` and
             ``palclient.ini``.
-        timeout: Give up after this many seconds without a reply from a serving master; 0 tries each
-            node once.
+        timeout: Seconds to wait for a response from the master. 0 tries each node once.
         wait: Seconds to wait in the queue when the pool is full; None means no limit.
         reacquire: ``"auto"`` reacquires a lost seat, ``"never"`` does not.
-        on_event: Called with each event of the lease, in order, on a separate thread.
-        publisher_keys: Public keys of the application's publisher. Only servers that it has
-            licensed are accepted.
-        offline: When to use a borrowed seat: ``"auto"`` if no master answers, all seats are taken
-            or the lease would be lost; ``"prefer"`` also before a master is asked; ``"never"``.
-        ttl: Seconds that the seats may stay taken if this process is killed. The servers grant at
-            least what outlasts a failover, and at most their own setting, which None asks for.
-        access_key: The key for servers that demand one; default ``PALCLIENT_ACCESS_KEY``, or
+        on_event: Called with each lease event, in order, on a separate thread.
+        publisher_keys: The publisher's public keys. Only servers licensed by that publisher are
+            accepted.
+        offline: When to use a borrowed seat. ``"auto"`` uses it if no master responds, all seats
+            are in use, or the lease would otherwise be lost. ``"prefer"`` also tries it before
+            contacting the servers. ``"never"`` ignores it.
+        ttl: The lease TTL in seconds: how long the seats can stay checked out if this process is
+            killed. The servers grant at least enough to survive a failover, and at most their
+            configured TTL, which is the default.
+        access_key: The key for servers that require one; default ``PALCLIENT_ACCESS_KEY``, or
             ``LICENSE_ACCESS_KEY`` in the INI file.
-        license_file: A signed local license or trial, which is tried before the servers. It needs
+        license_file: A signed node-locked license or trial to try before the servers. Requires
             ``publisher_keys``.
-        trial_file: A signed trial, which is used last: if no server is set, none answers, or none
-            licenses the feature and version. It needs ``publisher_keys``.
+        trial_file: A signed trial to fall back on if no server is configured, none responds, or
+            none licenses the feature and version. Requires ``publisher_keys``.
 
     Returns:
-        A ``Lease``, a context manager that returns the seats.
+        A ``Lease``. Use it as a context manager to release the seats automatically.
 
     Raises:
         ConfigError: An argument or SERVERNAME is invalid (``ServerNameError``, ``IniError``).
         CheckoutDenied: The master denied the checkout (``SeatsTaken`` if the pool is full).
-        TriadUnavailable: No master answered in time (``NoServerReachable``, ``NoQuorum``,
+        TriadUnavailable: No master responded in time (``NoServerReachable``, ``NoQuorum``,
             ``CheckoutTimeout``).
         ProtocolError: A server violated the protocol.
     """
@@ -118,15 +119,15 @@ def seat(
     license_file: "str | os.PathLike[str] | None" = None,
     trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Lease":
-    """Use the one seat of ``feature`` that all parts of this process share.
+    """Acquire a seat of ``feature`` that is shared within this process.
 
-    The first use checks it out, as ``checkout`` does with the same arguments. Further uses, also on
-    other threads, get the same lease while it is valid. ``checkin``, or the end of the ``with``
-    block, ends one use; the seat is returned 2 s after the last one. So the tasks of a process pool
-    need one seat for each worker, however many tasks there are.
+    The first call checks out the seat, blocking like ``checkout``. Later calls from any thread get
+    the same lease while it is valid. The lease is reference-counted: ``checkin`` or leaving the
+    ``with`` block drops one reference, and the seat is released 2 s after the last. A process pool
+    therefore needs one seat per worker, regardless of the number of tasks.
 
-    See ``checkout`` for arguments and exceptions. ``timeout`` and the arguments after it matter to
-    the use that checks out.
+    See ``checkout`` for arguments and exceptions. ``timeout`` and the arguments after it apply only
+    to the call that performs the checkout.
     """
     from palclient.client.shared_seat import share_lease
 
@@ -171,7 +172,7 @@ def acheckout(
     license_file: "str | os.PathLike[str] | None" = None,
     trial_file: "str | os.PathLike[str] | None" = None,
 ) -> "palclient.Acquiring":
-    """Check out seats in a program on asyncio.
+    """Check out seats in an asyncio application.
 
     Use ``async with acheckout("X") as lease`` or ``lease = await acheckout("X")``. The lease is an
     ``AsyncLease``.

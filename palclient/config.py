@@ -106,23 +106,23 @@ class TlsSettings(Value):
 
 
 class Config(Value):
-    """The SERVERNAME in force and where it comes from.
+    """The effective SERVERNAME and where it comes from.
 
     Attributes:
         servername: The value.
-        source: The place it comes from, which is the last of ``trail``.
-        trail: Every place that was searched, in order.
+        source: Where it was found, which is the last entry in ``trail``.
+        trail: Every location that was searched, in order.
         path: The INI file it comes from, or None.
-        mtime_ns: When that file was last modified, as it was read.
-        size_bytes: The size of that file, as it was read.
+        mtime_ns: The file's modification time when it was read.
+        size_bytes: The file's size when it was read.
         warnings: The warnings about that file.
         tls: Whether to use TLS.
         proxy: Whether to use a proxy.
-        ignored: A message for each setting without effect, such as TLS, with its file and line.
+        ignored: A message for each ignored setting, such as TLS, with its file and line.
         access_key: The access key, or None. Only its ``source`` can be printed.
-        site_file: The path, ``mtime_ns`` and size of the site's file, if its settings count too.
-        key_warning: The message in ``ignored`` about an unusable access key; else empty.
-        hidden_paths: If the value is from the user's own file: where a file of the site may be.
+        site_file: The path, ``mtime_ns`` and size of the site file, if its settings also apply.
+        key_warning: The message in ``ignored`` about an unusable access key, if any.
+        hidden_paths: Possible site file locations, if the value comes from the user's file.
         skipped: The user's files that are damaged or inaccessible, as pairs of path and reason.
     """
 
@@ -148,7 +148,7 @@ class Config(Value):
         return list(dict.fromkeys((*_describe_skipped(self), *own, *self.ignored)))
 
     def report_ignored(self) -> None:
-        """Log each of ``ignored``; without a log handler, issue a ``RuntimeWarning``."""
+        """Log each ignored setting, or issue a ``RuntimeWarning`` if there is no log handler."""
         for message in self.ignored:
             logs.show_if_asked()
             if not logs.write("warning", "%s", message):
@@ -182,29 +182,30 @@ def find_servername(
     proxy: str | Proxy | None = None,
     access_key: str | AccessKey | None = None,
 ) -> Config:
-    """Find the SERVERNAME in force. Blocks while it reads files.
+    """Find the effective SERVERNAME. Blocks while it reads files.
 
-    The first of these wins: ``servers``, ``ini``, the variable ``PALCLIENT_SERVERNAME``, the file
-    that ``PALCLIENT_INI`` names, and INI files in the directory of the application, in the user's
-    and in the site's configuration directories. A user's file that a crash has filled with NUL
-    bytes, or whose folder is not accessible, is skipped with a warning.
+    The sources, in order of precedence, are ``servers``, ``ini``, the environment variable
+    ``PALCLIENT_SERVERNAME``, the file that ``PALCLIENT_INI`` names, and INI files in the
+    application's directory and then the user and site configuration directories. A user's file that
+    a crash has filled with NUL bytes, or whose directory is not accessible, is skipped with a
+    warning.
 
     Args:
-        servers: The value itself.
+        servers: An explicit SERVERNAME value.
         ini: The path of an INI file, which must set SERVERNAME.
         app: The application whose configuration directories are searched; default ``palclient``.
         ini_names: The file names to search for, default ``Palisade_NetworkClient.ini`` and
             ``palclient.ini``. Files without SERVERNAME are skipped.
-        environment: For tests: replaces the environment of this process.
+        environment: Replaces the process environment, for testing.
         surroundings: The older name of ``environment``.
         proxy: Overrides the configured proxy, as for ``Client``.
         access_key: Overrides the configured access key.
 
     Raises:
         ServerNameError: The first value found is invalid.
-        IniError: A named file is missing or does not set SERVERNAME, or a file cannot be read
-            or has conflicting values.
-        ConfigError: No place sets SERVERNAME; the advice lists the places.
+        IniError: A named file is missing or does not set SERVERNAME, or a file cannot be read or
+            has conflicting values.
+        ConfigError: SERVERNAME is not set. The advice lists the locations searched.
     """
     environment = environment or surroundings or get_environment()
     search = check_search(app, ini_names)

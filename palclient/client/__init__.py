@@ -1,4 +1,4 @@
-"""What an application holds: `Client`, `AsyncClient`, leases, and the sessions behind them.
+"""The application-facing `Client`, `AsyncClient` and leases, and the sessions behind them.
 
     Client --+-- Settings: its search for SERVERNAME, and the route that the search has found
              +-- Family: its listeners, counts and locks in one process

@@ -36,15 +36,16 @@ if TYPE_CHECKING:  # a program without a server loads no transport
 
 
 class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
-    """A client of one triad or one server, for programs on asyncio.
+    """An asyncio client for a triad or a single server.
 
     See ``Client`` for the arguments, with two differences: ``on_event`` is called on the event loop
-    on which the client was used last, and ``transport`` is an ``httpx.AsyncBaseTransport`` or an
-    ``httpx.AsyncClient``. Leases are renewed on a separate thread, so a blocked loop loses none.
+    that most recently used the client, and ``transport`` is an ``httpx.AsyncBaseTransport`` or an
+    ``httpx.AsyncClient``. Leases are renewed on a separate thread, so blocking the loop does not
+    cause them to expire.
 
-    One client may be used on several loops, also in different threads. The constructor does no I/O;
-    it raises ConfigError for invalid arguments. The configuration is read on first use, which
-    blocks the loop while httpx is imported.
+    A client can be shared across event loops and threads. The constructor does no I/O; it raises
+    ConfigError for invalid arguments. The configuration is read on first use, which blocks the loop
+    while httpx is imported.
     """
 
     _new_dispatcher = LoopEventDispatcher
@@ -77,7 +78,7 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
         offline: str = "auto",
         ttl: float | None = None,
     ) -> Acquiring:
-        """Check out ``count`` seats and renew them until the lease is returned.
+        """Check out ``count`` seats and renew them until check-in.
 
         Use ``lease = await client.checkout("X")`` or ``async with client.checkout("X") as lease``.
         See ``palclient.checkout`` for arguments and exceptions. Cancellation releases the seats.
@@ -116,16 +117,16 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     async def status(self, *, timeout: float = STATUS_S) -> TriadStatus:
         """Return the state of every node.
 
-        Takes at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
+        Takes at most ``timeout`` seconds. A node that does not respond is ``unreachable``.
         """
         session, settings, timeout_s = await self._open(check_timeout(timeout))
         flow = status_flow(session, settings, timeout_s)
         return await run(flow, session.transport, session.runs)
 
     async def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
-        """Return the usage report of the master.
+        """Return the master's usage report.
 
-        Takes at most ``timeout`` seconds; raises TriadUnavailable if no master answers in time.
+        Takes at most ``timeout`` seconds; raises TriadUnavailable if no master responds in time.
         """
         session, flow = self._begin_usage(await self._open(timeout))
         return await run(flow, session.transport, session.runs)
@@ -152,14 +153,14 @@ class AsyncClient(BaseClient["AsyncTransport | AsyncHttpxClient"]):
     async def return_borrowed(
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
-        """Return the borrowed seats of a feature before they end. See `Client.return_borrowed`."""
+        """Release a feature's borrowed seats early. See `Client.return_borrowed`."""
         session, flow = self._begin_return(
             await self._open(timeout), feature, list_default_sessions()
         )
         return await run(flow, session.transport, session.runs)
 
     async def aclose(self, *, timeout: float = CHECKIN_S) -> None:
-        """Return all seats and stop, in ``timeout`` seconds at most. See `Client.close`.
+        """Release all seats and close the client within ``timeout`` seconds. See `Client.close`.
 
         Checkouts in progress and all later calls raise ClientClosed.
         """
@@ -200,7 +201,7 @@ def _is_on_loop() -> bool:
 class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
     """The result of an asynchronous checkout, to be awaited or used with ``async with``.
 
-    Both give the lease. ``async with`` also returns the lease's seats when its block ends.
+    Both produce the lease. ``async with`` also releases the seats when the block exits.
     """
 
     __slots__ = ("_checkout", "_lease")
@@ -224,7 +225,7 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         return self._checkout.throw(*error)
 
     def close(self) -> None:
-        """Close the coroutine of the checkout."""
+        """Close the underlying coroutine."""
         self._checkout.close()
 
     async def __aenter__(self) -> AsyncLease:
@@ -237,9 +238,9 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
 
 
 class AsyncLease(BaseLease):
-    """Checked-out seats, for programs on asyncio. ``checkout`` creates this object.
+    """A lease on checked-out seats, as returned by an asynchronous checkout.
 
-    Used with ``async with``, the lease returns its seats when the block ends.
+    Use it with ``async with`` to release the seats when the block exits.
     """
 
     __slots__ = ()
@@ -269,7 +270,7 @@ class AsyncLease(BaseLease):
             now = event.now
 
     async def refresh(self, *, timeout: float | None = None, wait: float | None = 0.0) -> None:
-        """Read the settings and license files again, and move the lease to its best source now.
+        """Reload the settings and license files, and switch to the best license source.
 
         See `Lease.refresh` for the arguments and exceptions.
         """
@@ -277,12 +278,12 @@ class AsyncLease(BaseLease):
         await run(flow, session.transport, session.runs)
 
     async def borrow(self, *, for_s: float, timeout: float = DEFAULT_TIMEOUT_S) -> BorrowedSeat:
-        """Turn this lease's seats into a loan for ``for_s`` seconds. See `Lease.borrow`."""
+        """Borrow this lease's seats for ``for_s`` seconds. See `Lease.borrow`."""
         session = self._session
         return await run(self._borrow_flow(for_s, timeout), session.transport, session.runs)
 
     async def return_borrowed(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        """End this lease's loan; the lease keeps the seats, and renews them at the servers again.
+        """Stop borrowing, and keep the seats as a regular lease that the servers renew.
 
         See `Lease.return_borrowed` for the argument and exceptions.
         """
@@ -290,7 +291,7 @@ class AsyncLease(BaseLease):
         await run(self._return_borrowed_flow(timeout), session.transport, session.runs)
 
     async def checkin(self, *, wait: bool = True) -> None:
-        """Return the seats. See `Lease.checkin`."""
+        """Release the seats. See `Lease.checkin`."""
         session = self._session
         if session.is_foreign:
             return

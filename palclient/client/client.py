@@ -32,38 +32,38 @@ __all__ = ["BaseLease", "Client", "Lease", "default_client", "get_default", "str
 
 
 class Client(BaseClient["BlockingTransport | BlockingClient"]):
-    """A client of one triad or one server, which checks out leases and renews them.
+    """A client that checks out and renews leases from a triad or a single server.
 
     Thread-safe. The constructor does no I/O; it raises ConfigError for invalid arguments. The
     configuration is read on first use.
 
     Args:
-        servers: SERVERNAME, as a text or a ``ServerName``. If neither this nor ``ini`` is given,
-            SERVERNAME is searched for in the default places.
+        servers: SERVERNAME, as a string or a ``ServerName``. If neither this nor ``ini`` is given,
+            SERVERNAME is searched for in the default locations.
         ini: The path of an INI file that sets SERVERNAME.
         app: The application whose configuration directories are searched.
         ini_names: The file names to search for.
         timeout: The default for ``checkout`` and ``usage``, in seconds.
-        retry: The intervals and limits of repeated requests.
-        holder: How the usage report of the server shows this process.
+        retry: The retry intervals and limits.
+        holder: How this process appears in the server's usage report.
         reacquire: ``"auto"`` reacquires a lost seat, ``"never"`` does not.
-        on_event: Called with every event of the client, in order, on a separate thread.
+        on_event: Called with every client event, in order, on a separate thread.
         transport: An ``httpx.BaseTransport``, such as an ``httpx.MockTransport`` in tests, or an
-            ``httpx.Client``, to send the requests instead of palclient's own transport. Those of
-            httpx2 are accepted as well.
-        orphans: What the workers of a process pool do with their seats when their parent has been
-            killed: ``"return"`` them, or ``"keep"`` them, for a worker that makes itself a daemon.
-        tls: True requires TLS with a certificate that the system trusts; or the path of a file with
-            trusted certificates, or an ``ssl.SSLContext``. Without it the configuration decides.
+            ``httpx.Client``, to send the requests instead of palclient's own transport. The httpx2
+            equivalents are also accepted.
+        orphans: What process pool workers do with their seats when their parent has been killed:
+            ``"return"`` them, or ``"keep"`` them (for workers that daemonize).
+        tls: True requires TLS with a certificate that the system trusts. Also accepts a CA file
+            path or an ``ssl.SSLContext``. Defaults to the configured setting.
         publisher_keys: The public keys of the application's publisher. If any are given, the client
             accepts only servers that this publisher has licensed.
-        proxy: The URL of an HTTP proxy, ``"system"`` or ``"none"``. Without it the configuration
-            decides, whose default is none.
-        access_key: The key for servers that demand one. Without it the configuration decides.
-        license_file: A signed local license, which each checkout tries before the servers. It needs
+        proxy: The URL of an HTTP proxy, ``"system"`` or ``"none"``. Defaults to the configured
+            proxy, if any.
+        access_key: The key for servers that require one. Defaults to the configured key.
+        license_file: A signed node-locked license to try before the servers. Requires
             ``publisher_keys``.
-        trial_file: A signed trial, which is used if no server is set, none answers, or none
-            licenses the feature and version. It needs ``publisher_keys``.
+        trial_file: A signed trial to fall back on if no server is configured, none responds, or
+            none licenses the feature and version. Requires ``publisher_keys``.
     """
 
     def _adapter_for(
@@ -89,7 +89,7 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         offline: str = "auto",
         ttl: float | None = None,
     ) -> Lease:
-        """Check out ``count`` seats and renew them until the lease is returned.
+        """Check out ``count`` seats and renew them until check-in.
 
         See ``palclient.checkout`` for arguments and exceptions.
         """
@@ -116,16 +116,16 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
     def status(self, *, timeout: float = STATUS_S) -> TriadStatus:
         """Return the state of every node.
 
-        Blocks for at most ``timeout`` seconds. A node that does not answer is ``unreachable``.
+        Blocks for at most ``timeout`` seconds. A node that does not respond is ``unreachable``.
         """
         session, settings, timeout_s = self._open(check_timeout(timeout))
         flow = status_flow(session, settings, timeout_s)
         return run(flow, session.transport, session.runs)
 
     def usage(self, *, timeout: float | None = None) -> tuple[FeatureUsage, ...]:
-        """Return the usage report of the master.
+        """Return the master's usage report.
 
-        Blocks for at most ``timeout`` seconds; raises TriadUnavailable if no master answers in
+        Blocks for at most ``timeout`` seconds; raises TriadUnavailable if no master responds in
         time.
         """
         session, flow = self._begin_usage(self._open(timeout))
@@ -140,12 +140,12 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         count: int = 1,
         timeout: float | None = None,
     ) -> BorrowedSeat:
-        """Borrow seats for ``for_s`` seconds, to be used on this computer without a server.
+        """Borrow seats for ``for_s`` seconds of offline use on this computer.
 
-        If this client already has a lease with ``count`` seats of the feature, those seats become
-        the borrowed ones, as with `Lease.borrow`. The servers may grant a shorter time. Blocks as
-        ``checkout`` does, and raises the same errors. Raises ConfigError if the loan cannot be
-        written to a file.
+        If this client already has a lease with ``count`` seats of the feature, those seats are
+        borrowed, as with `Lease.borrow`. The servers may grant a shorter time. Blocks as
+        ``checkout`` does, and raises the same errors. Raises ConfigError if the borrowed seats
+        cannot be saved to disk.
         """
         session, flow = self._begin_borrow(
             self._open(timeout), for_s, feature=feature, version=version, count=count
@@ -153,37 +153,38 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
         return run(flow, session.transport, session.runs)
 
     def borrowed(self) -> tuple[BorrowedSeat, ...]:
-        """Return the seats that this user has borrowed on this computer.
+        """List the seats that this user has borrowed on this computer.
 
-        Sends no request, and needs no SERVERNAME. A loan that has ended is still in the result, but
-        its files are deleted, so the next call no longer lists it.
+        Sends no requests and does not need SERVERNAME. An expired entry is listed one last time,
+        and its files are then deleted.
         """
         return self._borrowed_seats()
 
     def return_borrowed(
         self, feature: str, *, timeout: float | None = None
     ) -> tuple[BorrowedSeat, ...]:
-        """Give this user's borrowed seats of a feature back before the loan ends.
+        """Release this user's borrowed seats of a feature early.
 
-        A running lease that uses the seats keeps them as ordinary seats, as with
+        An active lease that uses the seats keeps them as ordinary seats, as with
         `Lease.return_borrowed`. That lease must come from this client or from
         ``palclient.checkout``. Blocks for at most ``timeout`` seconds.
 
-        Raises ConfigError if no seat of the feature is borrowed, or if another client or program
-        uses the loan. Raises TriadUnavailable if no master answers; the seats then stay borrowed.
+        Raises ConfigError if no seat of the feature is borrowed, or if another client or
+        application is using the seats. Raises TriadUnavailable if no master responds; the seats
+        then stay borrowed.
         """
         session, flow = self._begin_return(self._open(timeout), feature, list_default_sessions())
         return run(flow, session.transport, session.runs)
 
     def close(self, *, timeout: float = CHECKIN_S) -> None:
-        """Return all seats, and close the client.
+        """Release all seats and close the client.
 
-        This waits at most ``timeout`` seconds for the servers to confirm that the seats are
-        returned. If they have not confirmed by then, a background thread keeps trying until 2 s
-        after ``close`` was called.
+        Blocks for at most ``timeout`` seconds while the servers confirm the check-in. If they have
+        not confirmed by then, a background thread keeps trying until 2 s after ``close`` was
+        called.
 
-        When another thread is using the client, for example in ``checkout``, it gets ClientClosed
-        within 50 ms. Any later use of the client raises ClientClosed too.
+        Calls in progress on other threads, such as ``checkout``, raise ClientClosed within 50 ms.
+        All later calls also raise ClientClosed.
         """
         timeout_s = check_timeout(timeout)
         session, until = self._shared.close(), monotonic() + timeout_s

@@ -139,7 +139,8 @@ class BaseClient(Generic[Injected]):
         """The client's configuration: the SERVERNAME that it uses, and where that was found.
 
         The configuration is read on first use, which may raise ConfigError. If the INI file is
-        later changed to name other servers, this value changes when the client starts to use them.
+        later changed to list different servers, this value changes when the client starts to use
+        them.
         """
         return self._shared.open().config
 
@@ -160,11 +161,11 @@ class BaseClient(Generic[Injected]):
         reacquire: str | None = None,
         on_event: Listener | None = None,
     ) -> Self:
-        """Return a client with other defaults that shares the session of this one.
+        """Return a client with different defaults that shares this client's session.
 
         Arguments that are None keep their defaults. ``on_event`` is called with the events of the
-        leases that the new client checks out. Closing either client closes both. Raises
-        ConfigError.
+        leases that the new client checks out. Closing either client closes both. Raises ConfigError
+        for invalid arguments.
         """
         other = object.__new__(type(self))
         other._shared = self._shared
