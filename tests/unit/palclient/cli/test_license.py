@@ -416,7 +416,7 @@ secondary  lic2                         0A0027000002         port first free of 
 tertiary   lic3                         0A0027000003         port 27000
 a returning primary stays standby; a server is lost after 39 s of silence
 vendor     palisade                     options p.opt, port 27010
-feature    A                            version 8.0, seats 1, expires 2030-12-31, host ID none
+feature    A                            version 8.0, seats 1, expires 2930-12-31, host ID none
 increment  B                            version 8.0, seats uncounted, expires permanent, host ID ANY
 package    A                            X Y
 """
@@ -424,7 +424,7 @@ FILE = """SERVER lic1 0A0027000001 27000 HEARTBEAT_INTERVAL=10
 SERVER lic2 0A0027000002
 SERVER lic3 0A0027000003 27000
 VENDOR palisade OPTIONS=p.opt PORT=27010
-FEATURE A palisade 8.0 31-dec-2030 1 SIGN=123456789012
+FEATURE A palisade 8.0 31-dec-2930 1 SIGN=123456789012
 INCREMENT B palisade 8.0 permanent uncounted HOSTID=ANY SIGN=123456789012
 PACKAGE A palisade COMPONENTS="X Y:1.0" SIGN=123456789012
 """
@@ -482,7 +482,7 @@ def test_show_prints_every_line_of_a_license(
     assert code == 0
     assert [one["host"] for one in found["servers"]] == ["lic1", "lic2", "lic3"]
     assert [(one["name"], one["count"], one["expiry"]) for one in found["features"]] == [
-        ("A", 1, "2030-12-31"),
+        ("A", 1, "2930-12-31"),
         ("B", None, None),
     ]
     assert found["heartbeat_interval_s"] == 10
