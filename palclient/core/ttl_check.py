@@ -18,9 +18,9 @@ from palclient.core.checkout import sleep
 from palclient.core.flow import Flow, Step
 from palclient.core.lease_table import LeaseTable
 from palclient.core.lease_timing import LONGEST_ATTEMPT_S, usual_attempt_s
-from palclient.core.reports import StatusReply, StatusRequest
 from palclient.core.routing import ask_master
 from palclient.core.server_selection import RequestContext, Served
+from palclient.core.status_request import StatusReply, StatusRequest
 
 # 0.98 of the ttl, less the third after which a renewal goes out at the latest.
 SHARE = 0.646

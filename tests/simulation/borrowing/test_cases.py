@@ -323,11 +323,12 @@ def test_a_loan_notices_a_clock_that_is_set_back_behind_its_last_use(
         desk.checkout(timeout=1)
 
 
-def test_a_loan_whose_use_cannot_be_recorded_is_not_used_and_not_lost(desk):
+def test_a_loan_is_used_and_shared_on_a_full_disk(open_desk):
+    desk = open_desk(dup_group="UH")
     desk.start().borrow("F", for_s=HOUR_S)
-    with full_disk(), pytest.raises(SeatsTaken, match="cannot be written"):
-        desk.checkout()
-    assert desk.checkout().is_borrowed
+    with full_disk():
+        leases = [desk.checkout(), desk.checkout()]
+    assert all(lease.is_borrowed for lease in leases)
 
 
 def test_a_window_that_closes_leaves_the_shared_loan_at_the_server(open_desk):

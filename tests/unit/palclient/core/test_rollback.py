@@ -137,6 +137,7 @@ def test_a_delayed_response_does_not_count_as_a_later_observation():
     triad.at(6, "secondary", node("standby", delay_s=4.5))
     triad.at(9, "primary", down())
     fail(triad, 30)
+    assert triad.knowledge.topology.term == 7
 
 
 def test_a_denial_also_reveals_a_rollback():
