@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from palclient import __version__
 from palclient.client.lease import Lease
-from palclient.client.local.key_model import KeptKey
+from palclient.client.local.key_model import KeptKey, hide_key
 from palclient.config import TypedServers
 from palclient.dialog.key_calls import KeyCalls
 from palclient.dialog.surroundings import Surroundings
@@ -18,7 +18,6 @@ from palclient.errors import (
     PalError,
 )
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key
-from palclient.keys.shop import hide_key
 from palclient.text.excerpt import printable
 
 

@@ -215,7 +215,7 @@ def test_a_key_does_not_roam_to_another_computer(world, monkeypatch):
 def test_a_mistyped_key_does_not_replace_the_kept_one(world):
     world.activate()
     good = world.answer
-    for answer in (lambda: "<html>", lambda: world.issue("G")):
+    for answer in (lambda: "<html>", lambda: world.issue("G", hostid="0200DEADBEEF")):
         world.answer = answer
         with pytest.raises(PalError):
             world.activate("WRONG-KEY")
