@@ -1,5 +1,7 @@
 """Load ``palclient.pytest_plugin`` for suites that name this module as their plugin."""
 
+from __future__ import annotations
+
 import pytest
 
 from fakeserver.fixtures.cache import CACHE_LIMIT as CACHE_LIMIT
