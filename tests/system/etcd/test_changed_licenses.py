@@ -148,9 +148,16 @@ def test_partners_that_come_back_wait_for_the_server_that_serves_alone(triad, li
     for node in partners:
         wait_for_warning(node, WAITS)
         wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
+    # On a loaded machine, the restart can take longer than the partners wait for a silent server.
+    for node in partners:
+        node.pause()
     lone.stop()
     lone.restart()
     wait_until_master(lone)
+    for node in partners:
+        node.resume()
+    for node in partners:
+        wait_until(lambda node=node: node.seen().get("quorum"), "two servers run", LIMIT_S)
     refused = partners[0].take(headers={"Prefer": "wait=9"})
     assert (refused.status, WAITS in refused.body["detail"]) == (503, True)
     names = ",".join(f"{node.port}@{node.host}" for node in triad.nodes)
