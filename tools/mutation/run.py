@@ -44,6 +44,8 @@ class Area(NamedTuple):
 CLIENT_TESTS = [
     "tests/unit/palclient/client",
     "tests/simulation/client/test_following.py",
+    "tests/simulation/client/test_changed_settings.py",
+    "tests/simulation/client/test_options.py",
     "tests/simulation/borrowing",
     "tests/simulation/client/test_moving.py",
     "tests/integration/licenses/test_sources.py",

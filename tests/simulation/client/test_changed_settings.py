@@ -46,6 +46,17 @@ def test_checkout_uses_a_file_that_is_restored_with_its_old_time(day):
     assert (day.old.in_use(), new.in_use()) == (1, 1)
 
 
+def test_checkout_returns_to_the_site_file_when_the_users_file_is_removed(day):
+    write(day.folder / "site", day.admin.ini.read_bytes())
+    lease, new, day.old.is_off = checkout(day, ini=None), day.admin.move(TWO), True
+    own = write(day.folder / "user", day.admin.ini.read_bytes())
+    assert day.stays_valid(lease)
+    day.old.is_off = False
+    own.unlink()
+    checkout(day, ini=None)
+    assert (day.old.in_use(), new.in_use()) == (1, 1)
+
+
 def test_checkout_notices_a_replacement_with_the_same_size_and_time(day):
     day.admin.move(TWO)
     for _ in range(3):
