@@ -245,8 +245,9 @@ def test_a_license_that_changes_nothing_is_not_called_installed(begin, sell, loc
     assert (lease.valid, lease.is_trial, lease.license_expires) == (True, False, day(300))
 
 
-@pytest.mark.parametrize("more", [Feature("G"), Feature("F", version="2.0", expires=day(30))])
-def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(begin, local_license, more):
+@pytest.mark.parametrize("kind", ["add-on", "upgrade"])
+def test_a_module_or_an_upgrade_is_installed_though_the_lease_stays(begin, local_license, kind):
+    more = Feature("G") if kind == "add-on" else Feature("F", version="2.0", expires=day(30))
     local_license.write("F")
     features = [Feature("F", expires=day(30)), more]
     text = issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
