@@ -5,8 +5,10 @@ Import Qt before this module. ``docs/howto/desktop.md`` has an example.
 
 from __future__ import annotations
 
+import os
 import sys
 import weakref
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
@@ -14,12 +16,14 @@ from palclient.client.client_base import BaseClient
 from palclient.client.lease import Lease
 from palclient.client.lease_view import BaseLease
 from palclient.client.session import Session
-from palclient.dialog.loop import run_dialog
+from palclient.dialog.loop import run_dialog, show_lease
 from palclient.dialog.qt_view import QtView, repeat_in_qt
 from palclient.dialog.reminder import Reminder
+from palclient.dialog.request import select_checkout_arguments
 from palclient.dialog.states import Acquisition
 from palclient.errors import ConfigError
-from palclient.models import Grant, LeaseState
+from palclient.events import Event
+from palclient.models import Grant, LeaseState, ServerName
 from palclient.platforms.clock import monotonic
 from palclient.product import Product
 from palclient.runtime.threads import run
@@ -37,18 +41,33 @@ Signal = getattr(QtCore, "Signal", None) or QtCore.pyqtSignal
 Slot = getattr(QtCore, "Slot", None) or QtCore.pyqtSlot
 
 
-def acquire(
+def acquire(  # noqa: D417 - ``checkout`` describes the others
     parent: Any,
     feature: str,
     *,
     title: str | None = None,
     product: Product | None = None,
-    **arguments: Any,
+    version: str = "0",
+    count: int = 1,
+    servers: str | ServerName | None = None,
+    ini: str | os.PathLike[str] | None = None,
+    app: str | None = None,
+    ini_names: Collection[str] | None = None,
+    timeout: float = 10.0,
+    wait: float | None = None,
+    reacquire: str = "auto",
+    on_event: Callable[[Event], None] | None = None,
+    publisher_keys: Collection[str] = (),
+    offline: str = "prefer",
+    ttl: float | None = None,
+    access_key: str | None = None,
+    license_file: str | os.PathLike[str] | None = None,
+    trial_file: str | os.PathLike[str] | None = None,
 ) -> Lease | None:
     """Check out ``feature``, with a dialog if that takes over half a second or needs the user.
 
     Call it on the thread of the windows. It returns when it is done, and runs the event loop
-    meanwhile.
+    meanwhile. The arguments from ``version`` on are those of ``palclient.checkout``.
 
     Args:
         parent: A QWidget of the window that the dialog belongs to, or None.
@@ -57,8 +76,8 @@ def acquire(
         product: Adds the name of the program, buying, activation by key, whom to ask, and a daily
             reminder in the last days of a trial or a local license. With ``renews=True`` the keys
             are renewed, and the user is reminded, for as long as the lease lives.
-        **arguments: Those of ``palclient.checkout``, but ``offline`` defaults to ``"prefer"``, and
-            ``wait`` to None: the user stays in the queue until a seat is free or they cancel.
+        wait: Seconds to wait in the queue. By default, until a seat is free or the user cancels.
+        offline: When to use a borrowed seat. By default, before contacting a server.
 
     Returns:
         The lease, or None if the user gives up or ``parent`` is closed. No seat is held then.
@@ -66,7 +85,7 @@ def acquire(
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
-    acquisition = Acquisition(feature, title, arguments, product)
+    acquisition = Acquisition(feature, title, select_checkout_arguments(locals()), product)
     lease = run_dialog(partial(QtView, parent), acquisition)
     if lease is not None and acquisition.product.renews:
         repeat_in_qt(Reminder(acquisition, partial(QtView, parent, is_modal=False)).step)
@@ -80,7 +99,8 @@ def show_license(
 
     The user can buy, enter a license, name a server, and borrow or return a seat. That takes effect
     on ``lease``; after a failure it keeps its present license. Call it on the thread of the
-    windows. It returns when the user closes the window, and runs the event loop meanwhile.
+    windows. It returns when the user closes the window, and runs the event loop meanwhile. If the
+    window for ``lease`` is already open, it is raised instead.
 
     Args:
         parent: A QWidget of the window that the dialog belongs to, or None.
@@ -91,7 +111,7 @@ def show_license(
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
-    run_dialog(partial(QtView, parent), Acquisition.of_lease(lease, title, product))
+    show_lease(partial(QtView, parent), lease, title, product)
 
 
 class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Install what the tests of the dialogs need: a virtual screen, a keyboard for it, ImageMagick to
-# read its pixels, a font, gettext, and the libraries of Qt and Tk. PYTHON is the Python that runs
-# the tests.
+# Install what the tests of the dialogs need: a virtual screen, a keyboard and a window manager for
+# it, ImageMagick to read its pixels, a font, gettext, and the libraries of Qt and Tk. PYTHON is the
+# Python that runs the tests.
 set -eu
-packages='xvfb xdotool imagemagick gettext binutils fonts-dejavu-core libfontconfig1 libdbus-1-3
-    libegl1 libgl1 libxkbcommon-x11-0 libxcb-cursor0 libxcb-icccm4 libxcb-keysyms1
+packages='xvfb xdotool openbox imagemagick gettext binutils fonts-dejavu-core libfontconfig1
+    libdbus-1-3 libegl1 libgl1 libxkbcommon-x11-0 libxcb-cursor0 libxcb-icccm4 libxcb-keysyms1
     libxcb-shape0 libxcb-xkb1'
 command -v apt-get >/dev/null || { echo "Install the equivalents of: $packages" >&2; exit 0; }
 missing=

@@ -10,6 +10,7 @@ What the dialog does:
     loop.py          the loop between an ``Acquisition`` and a view, and what a view must offer
     states.py        ``Acquisition``: connects the parts below, and routes each button to one
     acquiring.py     checkouts, retries and the queue; which page follows from each outcome
+    settings_watch.py  retries when the settings change
     server_form.py   the server and access key that the user has entered
     license_keys.py  entering, deactivating and renewing licenses
     borrowing.py     borrowing and returning a seat
@@ -44,7 +45,7 @@ What it says, as pure functions from a ``Situation`` to a ``Page``:
 
 How it looks:
 
-    tk_view.py, tk_style.py   the window in Tk
-    qt_view.py, qt_style.py   the window in Qt
-    colors.py, icons.py       the colors and pictures of both
+    tk_view.py, tk_style.py, tk_stacking.py   the window in Tk
+    qt_view.py, qt_style.py, qt_stacking.py   the window in Qt
+    colors.py, icons.py                       the colors and pictures of both
 """

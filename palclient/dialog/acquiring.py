@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from palclient.client.lease import Lease
 from palclient.client.local.license import read_today
-from palclient.dialog.background import NEVER, Calls, Task
+from palclient.config import TypedServers
+from palclient.dialog.background import NEVER, Calls, OnError, Task
 from palclient.dialog.local_terms import Gain
 from palclient.dialog.navigation import Navigation
 from palclient.dialog.observer import Observer
@@ -15,9 +17,7 @@ from palclient.dialog.reminder_schedule import is_reminder_due
 from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.server_field import Finding
 from palclient.dialog.server_form import ServerForm
-from palclient.dialog.standing import (
-    wants_access_key,
-)
+from palclient.dialog.standing import wants_access_key
 from palclient.errors import (
     CheckoutDenied,
     ClientClosed,
@@ -101,6 +101,7 @@ class Acquirer:
     def retry(self) -> None:
         """Start a new attempt that may also renew the stored license keys."""
         self._seats.repeat_with_key()
+        self._form.discard_draft()
         self.start()
 
     def wait(self) -> None:
@@ -115,7 +116,7 @@ class Acquirer:
     def step_aside(self, state: State) -> None:
         """Stop asking for a seat, and show the page for ``state``, such as the server form."""
         self.stop()
-        self._navigation.enter(state, can_go_back=True)
+        self._navigation.enter(state, is_chosen=True)
         self._form.offer_typed()
 
     def go_back(self) -> None:
@@ -156,6 +157,28 @@ class Acquirer:
                 "The license is installed. It starts on {day}.", day=gain.first_day
             )
 
+    def start_attempt(
+        self,
+        purpose: str,
+        typed: TypedServers | None,
+        wait_s: float,
+        on_lease: Callable[[Lease], None],
+        on_error: OnError,
+    ) -> None:
+        """Start a checkout, or a refresh if there is a lease. The page does not change."""
+        if (lease := self._observer.lease) is None:
+            check_out = partial(self._seats.check_out, typed, wait_s)
+            self._calls.start(purpose, check_out, on_lease, on_error, _release)
+        else:
+            refresh = partial(self._seats.refresh, lease, typed, wait_s)
+            self._calls.start(purpose, refresh, on_lease, on_error)
+
+    def replace_error(self, error: PalError) -> None:
+        """Replace the page about the last error with that for ``error``."""
+        self._navigation.clear_messages()
+        self._form.reset()
+        self._take_error(error)
+
     def _try(self) -> None:
         """Ask for a seat without queuing, so that the dialog can say why there is none.
 
@@ -173,12 +196,7 @@ class Acquirer:
             self._ask_for_seat(0.0)
 
     def _ask_for_seat(self, wait_s: float) -> None:
-        if (lease := self._observer.lease) is None:
-            check_out = partial(self._seats.check_out, self._form.typed, wait_s)
-            self._calls.start("attempt", check_out, self._succeed, self._take_error, _release)
-        else:
-            refresh = partial(self._seats.refresh, lease, self._form.typed, wait_s)
-            self._calls.start("attempt", refresh, self._succeed, self._take_error)
+        self.start_attempt("attempt", self._form.typed, wait_s, self.succeed, self._take_error)
 
     def _join_queue(self, wait_s: float) -> None:
         self.place = None
@@ -191,8 +209,12 @@ class Acquirer:
     def _take_holders(self, holders: tuple[SeatHolder, ...]) -> None:
         self.holders, self._list_at = holders, monotonic() + HOLDERS_S
 
-    def _succeed(self, lease: Lease) -> None:
+    def succeed(self, lease: Lease) -> None:
+        """Finish with ``lease``, or show what the user still has to know about it."""
+        # An attempt and a retry may finish together; the other one's seat is released.
+        self._calls.cancel("retry")
         self._observer.lease = lease
+        self._seats.keys.select_renewer(lease)
         self.stop()
         unsaved = self._seats.save_error
         if self._observer.standing is not None:

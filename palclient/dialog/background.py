@@ -7,12 +7,8 @@ from typing import Any, TypeVar
 
 from palclient.dialog.navigation import Navigation
 from palclient.dialog.page import State
-from palclient.dialog.standing import (
-    tell,
-)
-from palclient.errors import (
-    PalError,
-)
+from palclient.dialog.standing import tell
+from palclient.errors import PalError
 from palclient.keys.shop import NoLicenseFetched, ShopUnreachable
 from palclient.platforms.clock import monotonic
 from palclient.runtime.background import BackgroundCall

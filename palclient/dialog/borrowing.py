@@ -11,9 +11,7 @@ from palclient.dialog.background import Task
 from palclient.dialog.navigation import Navigation
 from palclient.dialog.observer import Observer
 from palclient.dialog.page import Action
-from palclient.dialog.standing import (
-    format_end,
-)
+from palclient.dialog.standing import format_end
 from palclient.translation import translate
 
 

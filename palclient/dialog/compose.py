@@ -12,6 +12,7 @@ from palclient.dialog.page import Action, Page, Row, State
 from palclient.dialog.situation import Situation, join, rank, take_license
 from palclient.keys.shop import BY_MAIL, NO_KEY
 from palclient.product import Product, find_support_link
+from palclient.text.excerpt import printable
 from palclient.translation import translate
 from palclient.values import replace
 
@@ -23,8 +24,15 @@ _TO_SERVER_FORM = (Action.USE_SERVER, Action.CHANGE_SERVER)
 def compose(now: Situation) -> Page:
     """Return the page that the license dialog shows for the facts in ``now``. Does no I/O."""
     page = _COMPOSERS[now.state](now)
-    if not now.product.offers_servers:
+    if not now.product.offers_servers or now.obstacle is not None:
         page = _drop_server_links(page)
+    if now.obstacle and now.obstacle.path and now.state in (State.REFUSED, State.NO_ANSWER):
+        file = Row(label=translate("Check this file:"), value=printable(now.obstacle.path))
+        page = replace(page, facts=(file,))
+    if now.is_outdated and page.field is not None and not now.can_go_back:
+        status = translate("The license settings have changed, but there is still no license.")
+        page = replace(page, status=join(page.status, status))
+        page = rank(page, page.default, Action.RETRY, *page.offers)
     if translate(BY_MAIL) in f"{page.text} {page.note} {now.problem}":
         page = replace(page, contacts=now.name_computer())
     notes = join(now.damage, page.note, _warn_of_weak_id(page, now)).splitlines()
@@ -42,6 +50,7 @@ def compose(now: Situation) -> Page:
         problem=now.problem,
         aids=() if page.goes_back or now.state is State.THANKS else aids,
         cancel=now.cancel,
+        is_unrequested=now.is_reminder and now.state is State.LEASE,
         turn=now.turn,
     )
 

@@ -14,9 +14,7 @@ from palclient.client.local.key_model import KeptKey, hide_key
 from palclient.config import TypedServers
 from palclient.dialog.key_calls import KeyCalls
 from palclient.dialog.surroundings import Surroundings
-from palclient.errors import (
-    PalError,
-)
+from palclient.errors import PalError
 from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key
 from palclient.text.excerpt import printable
 

@@ -11,17 +11,10 @@ from typing import TypeVar
 from palclient.client import wall_clock
 from palclient.client.lease import Lease
 from palclient.client.local.key_model import KeptKey
-from palclient.dialog.local_terms import (
-    Gain,
-    judge_gain,
-)
+from palclient.dialog.local_terms import Gain, judge_gain
 from palclient.dialog.modules import Module, find_modules
 from palclient.dialog.request import Request
-from palclient.errors import (
-    ClientClosed,
-    ConfigError,
-    PalError,
-)
+from palclient.errors import ClientClosed, ConfigError, PalError
 from palclient.keys.keyring import ATTEMPT_S, Keyring
 from palclient.keys.renewer import (
     Renewer,
@@ -42,6 +35,7 @@ class KeyCalls:
         self.request = request
         self.keyring = self._open_keyring(product)
         self.renewer: Renewer | None = None
+        self._renewers: dict[str, Renewer] = {}
         # The keys that the user has typed, which errors may quote.
         self.secrets: list[str] = []
         # Whether a checkout or a refresh is waiting for the shop to renew a stored license key.
@@ -107,7 +101,11 @@ class KeyCalls:
         """Renew the stored license keys in the background for as long as ``lease`` lives."""
         if self.keyring is not None and self.keyring.product.renews:
             may_revive = self.request.arguments["reacquire"] != "never"
-            self.renewer = Renewer(self.keyring, lease, may_revive=may_revive)
+            self._renewers[lease.id] = Renewer(self.keyring, lease, may_revive=may_revive)
+
+    def select_renewer(self, lease: Lease) -> None:
+        """Make ``renewer`` that of ``lease``. Cancelled attempts may have started others."""
+        self.renewer = self._renewers.get(lease.id, self.renewer)
 
     def find_modules(self, lease: Lease | None) -> tuple[Module, ...]:
         """Read the stored license keys again, and return the modules to warn the user about.

@@ -17,13 +17,8 @@ from palclient.dialog.navigation import Navigation
 from palclient.dialog.observer import Observer
 from palclient.dialog.page import Action, State
 from palclient.dialog.seat_calls import SeatCalls
-from palclient.dialog.standing import (
-    read_standing,
-    tell_deactivation,
-)
-from palclient.errors import (
-    PalError,
-)
+from palclient.dialog.standing import read_standing, tell_deactivation
+from palclient.errors import PalError
 from palclient.keys.shop import NO_KEY, tidy
 from palclient.product import Product
 from palclient.translation import translate

@@ -9,11 +9,13 @@ from typing import Protocol
 from palclient.client.lease import Lease
 from palclient.dialog.page import Action, Page
 from palclient.dialog.states import Acquisition
+from palclient.platforms.locks import get_thread_id
+from palclient.product import Product
 from palclient.runtime.signals import postpone_interruptions
 
 TICK_MS = 20
 # The dialogs that `run_dialog` is running.
-_running: list[Acquisition] = []
+_running: list[_Window] = []
 
 
 class View(Protocol):
@@ -33,6 +35,9 @@ class View(Protocol):
     def draw(self, title: str, page: Page) -> None:
         """Show this page."""
 
+    def raise_window(self) -> None:
+        """Bring the window to the front, if it has appeared."""
+
     def read_field(self) -> str:
         """Return what the user has typed into the page's input field, or chosen in it."""
 
@@ -49,27 +54,66 @@ class View(Protocol):
         """Destroy the window now, so that the garbage collector cannot do it on another thread."""
 
 
-def run_dialog(new_view: Callable[[], View], acquisition: Acquisition) -> Lease | None:
+class _Window:
+    """An open modal dialog, which nested calls of `show_lease` share."""
+
+    def __init__(self, view: View, acquisition: Acquisition, lease: Lease | None) -> None:
+        self.view = view
+        self.is_updating = False
+        self._acquisition = acquisition
+        self._lease = lease
+        self._thread_id = get_thread_id()
+        self._shown: Page | None = None
+
+    def shows(self, lease: Lease) -> bool:
+        is_same = self._lease is not None and self._lease.id == lease.id
+        return is_same and self._thread_id == get_thread_id()
+
+    def run(self) -> bool:
+        """Run events until the dialog ends, and close it. Return False if it was interrupted."""
+        try:
+            while not self._acquisition.is_done:
+                with postpone_interruptions():
+                    is_open = self.view.run_events(TICK_MS)
+                if not is_open or self not in _running:
+                    return False
+                self.is_updating = True
+                self._shown = update_view(self.view, self._acquisition, self._shown)
+                self.is_updating = False
+        finally:
+            if self in _running:
+                _running.remove(self)
+                self.view.close()
+        return True
+
+
+def run_dialog(
+    new_view: Callable[[], View], acquisition: Acquisition, shown_lease: Lease | None = None
+) -> Lease | None:
     """Run the dialog until it ends; return the lease, or None if the user has given up.
 
     ``new_view`` creates the window. This function runs its own loop, because the main loop of Tk or
     Qt would swallow exceptions such as the KeyboardInterrupt of Ctrl-C.
     """
     with acquisition:
-        view = new_view()
-        try:
-            _running.append(acquisition)
-            shown = None
-            while not acquisition.is_done:
-                with postpone_interruptions():
-                    is_open = view.run_events(TICK_MS)
-                if not is_open:
-                    return None
-                shown = update_view(view, acquisition, shown)
-        finally:
-            _running[:] = [each for each in _running if each is not acquisition]
-            view.close()
-        return acquisition.take_lease()
+        _running.append(window := _Window(new_view(), acquisition, shown_lease))
+        return acquisition.take_lease() if window.run() else None
+
+
+def show_lease(
+    new_view: Callable[[], View], lease: Lease, title: str | None, product: Product | None
+) -> None:
+    """Open the window for ``lease``, or raise it if it is open. Return when it closes."""
+    acquisition = Acquisition.of_lease(lease, title, product)
+    window = next((each for each in _running if each.shows(lease)), None)
+    if window is None:
+        run_dialog(new_view, acquisition, lease)
+    # During an update, this call comes from the event loop of the window's file chooser. Waiting
+    # would keep that chooser from closing, and so would lock the application.
+    elif not window.is_updating:
+        window.view.raise_window()
+        # The first call is suspended in the callback that led here, so this one runs its window.
+        window.run()
 
 
 def is_dialog_open() -> bool:
@@ -82,6 +126,8 @@ def update_view(view: View, acquisition: Acquisition, shown: Page | None) -> Pag
 
     ``shown`` is the page that the view shows now. Returns the page that it shows afterwards.
     """
+    if shown is not None and shown.is_edited(view.read_field()):
+        acquisition.note_edit()
     while view.pressed and not acquisition.is_done:
         _press(view, acquisition, view.pressed.popleft())
     if (page := acquisition.advance()) is None or page == shown:

@@ -14,6 +14,9 @@ class Navigation:
         problem: What is wrong with the user's last input.
         shows_help: Whether the help page covers the page of ``state``.
         covered_field: The turn and the typed text of the covered page, which "Back" restores.
+        is_chosen: Whether the user has opened this page, such as with "Change server".
+        is_edited: Whether the page's field contains the user's own text.
+        is_outdated: Whether the page stays only to keep that text, though the settings changed.
         is_done: Whether the dialog has finished.
     """
 
@@ -25,18 +28,23 @@ class Navigation:
         self.can_go_back = False
         self.shows_help = False
         self.covered_field = (-1, "")
+        self.is_chosen = False
+        self.is_edited = False
+        self.is_outdated = False
         self.is_done = False
         self._has_lease_page = False
 
-    def enter(self, state: State, *, can_go_back: bool = False) -> None:
+    def enter(self, state: State, *, is_chosen: bool = False) -> None:
         """Show the page of ``state``. After the lease's page, other pages always offer "Back"."""
         if state is not self.state:
             self.state = state
             self.notice = ""
+            self.is_edited = self.is_outdated = False
             self.reset_input()
         self._has_lease_page |= state is State.LEASE
         is_side_page = self._has_lease_page and state not in (State.LEASE, State.THANKS)
-        self.can_go_back = can_go_back or is_side_page
+        self.is_chosen = is_chosen
+        self.can_go_back = is_chosen or is_side_page
 
     def reset_input(self) -> None:
         """Make the view refill its input field and reset the keyboard focus."""
@@ -45,6 +53,12 @@ class Navigation:
     def clear_messages(self) -> None:
         """Remove the notice and the problem."""
         self.notice = self.problem = ""
+
+    def note_outdated(self) -> None:
+        """Keep the page although the settings have changed, but drop its message about them."""
+        if not (self.is_outdated or self.is_chosen):
+            self.problem = ""
+        self.is_outdated = True
 
     def open_help(self, typed_text: str) -> None:
         """Cover the current page, whose input field contains ``typed_text``."""

@@ -8,10 +8,7 @@ from palclient.client.lease import Lease
 from palclient.dialog.background import NEVER, Calls
 from palclient.dialog.modules import Module
 from palclient.dialog.seat_calls import SeatCalls
-from palclient.dialog.standing import (
-    Standing,
-    read_standing,
-)
+from palclient.dialog.standing import Standing, read_standing
 from palclient.dialog.surroundings import Surroundings, look_around
 from palclient.platforms.clock import monotonic
 from palclient.values import replace

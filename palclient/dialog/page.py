@@ -106,9 +106,10 @@ class Page(Value):
         offers: Links to other ways to get a license, such as "Enter a license".
         contacts: Rows in a box that say whom to ask and what to tell them, such as the computer ID.
         aids: The links at the bottom left.
-        default: The main button, which Enter presses.
+        default: The main button.
         cancel: The button that ends the dialog. Closing the window presses it.
         goes_back: Whether "Back" stands in the place of ``cancel``.
+        is_unrequested: Whether the page appears while the user is working in the application.
         turn: A value that is only compared with the previous page's. When it differs, a view resets
             the text of the input field and the keyboard focus.
     """
@@ -132,12 +133,22 @@ class Page(Value):
     default: Action | None = None
     cancel: Action = Action.CANCEL
     goes_back: bool = False
+    is_unrequested: bool = False
     turn: object = None
 
     @property
     def server(self) -> str | None:
         """The initial text in the field for the server's name; None on other pages."""
         return self.field.text if self.field and self.state is State.SERVER else None
+
+    @property
+    def enter(self) -> Action | None:
+        """The button that Enter presses, and that gets the focus on a page without a text field.
+
+        An unrequested page has none. Wayland focuses every new window, so a keystroke meant for
+        the application would press that button.
+        """
+        return None if self.is_unrequested else self.default
 
     @property
     def escape(self) -> Action:
@@ -170,6 +181,17 @@ class Page(Value):
             for part in ("turn", "buttons", "default", "offers", "contacts")
         )
 
+    def refills_field(self, old: Page | None, text: str) -> bool:
+        """Return whether a view resets its text field, which contains ``text``, after ``old``.
+
+        A page that only updates ``old`` never replaces what the user has typed.
+        """
+        return old is None or old.turn != self.turn or not old.is_edited(text)
+
+    def is_edited(self, text: str) -> bool:
+        """Return whether the user has changed the page's text field, which contains ``text``."""
+        return self.field is not None and self.starts_in_field and text != self.field.text
+
     def keeps_focus(self, old: Page | None, focused: Action) -> bool:
         """Return whether the button ``focused`` keeps the focus when this page replaces ``old``.
 
@@ -177,5 +199,5 @@ class Page(Value):
         update of ``old`` that still has the button. If the focus jumped at such an update, the
         user's next keystroke would press the wrong button.
         """
-        has_moved = old is not None and old.turn == self.turn and focused is not old.default
+        has_moved = old is not None and old.turn == self.turn and focused is not old.enter
         return has_moved and focused in self.buttons

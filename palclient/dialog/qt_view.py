@@ -17,6 +17,7 @@ from typing import Any
 from palclient.dialog.colors import choose_colors
 from palclient.dialog.icons import draw_arrow, draw_icon, load_logo
 from palclient.dialog.page import Action, Page
+from palclient.dialog.qt_stacking import Stacking
 from palclient.dialog.qt_style import write_style_sheet
 from palclient.errors import ConfigError
 
@@ -86,7 +87,11 @@ class QtView:
         # -1: the application has been told to end.
         is_running: bool = loop.exec() != -1
         timer.stop()
-        return is_running and self.is_open()
+        if not (is_running and self.is_open()):
+            return False
+        if self._window is not None and _is_visible(self._window.dialog):
+            self._window.stacking.update()
+        return True
 
     def is_open(self) -> bool:
         """Return False if the parent window or the application is gone."""
@@ -105,6 +110,13 @@ class QtView:
                 self._window.leave_input()
             self._window.set_logo(page.logo)
         self._window.draw(page)
+
+    def raise_window(self) -> None:
+        """Bring the window to the front, if it has appeared."""
+        if self._window is not None and _is_visible(dialog := self._window.dialog):
+            dialog.showNormal()
+            dialog.raise_()
+            dialog.activateWindow()
 
     def read_field(self) -> str:
         """Return what the user has typed into the page's input field, or chosen in it."""
@@ -130,7 +142,9 @@ class QtView:
         """Destroy the window, if there is one."""
         if self._window is None:
             return
+        self._window.stacking.restore()
         dialog = self._window.dialog
+        self._window = None
         try:
             dialog.hide()
             dialog.deleteLater()
@@ -151,6 +165,7 @@ class _Window:
         self._page: Page | None = None
         self.dialog = dialog = widgets.QDialog(parent)
         dialog.setModal(True)
+        self.stacking = Stacking(self._qt, widgets.QApplication, dialog)
         # It may be the only window so far: its end must not end the application.
         dialog.setAttribute(self._qt.WidgetAttribute.WA_QuitOnClose, False)
         dialog.setFocusPolicy(self._qt.FocusPolicy.ClickFocus)
@@ -337,7 +352,7 @@ class _Window:
         if old is None or (old.facts, old.contacts) != (page.facts, page.contacts):
             self._fill_rows(page)
         if old is None or (old.turn, old.field) != (page.turn, page.field):
-            self._fill_field(page, is_new=old is None or old.turn != page.turn)
+            self._fill_field(page, old)
         if old is None or not page.has_buttons_of(old):
             last = self.dialog.focusWidget()
             focused = next((key for key, each in self._buttons.items() if each is last), None)
@@ -376,9 +391,10 @@ class _Window:
                 value.show()
                 self._in_rows += label, value
 
-    def _fill_field(self, page: Page, *, is_new: bool) -> None:
+    def _fill_field(self, page: Page, old: Page | None) -> None:
         if (field := page.field) is None:
             return
+        is_new = old is None or old.turn != page.turn
         self._field_label.setText(field.label)
         self._entry.setVisible(not field.choices)
         self._choice.setVisible(bool(field.choices))
@@ -389,8 +405,9 @@ class _Window:
         self._choice.setCurrentText(field.text if is_new or chosen not in field.choices else chosen)
         modes = self._widgets.QLineEdit.EchoMode
         self._entry.setEchoMode(modes.Password if field.is_secret else modes.Normal)
-        self._entry.setText(field.text)
-        self._entry.selectAll()
+        if page.refills_field(old, self._entry.text()):
+            self._entry.setText(field.text)
+            self._entry.selectAll()
 
     def _fill_table(self, page: Page) -> None:
         bar = self._table.verticalScrollBar()
@@ -432,13 +449,13 @@ class _Window:
         inputs = (self._table, self._entry, self._choice)
         for first, second in pairwise((*inputs, *self._buttons.values())):
             self.dialog.setTabOrder(first, second)
-        if page.default is not None:
-            self._buttons[page.default].setDefault(True)
+        if page.enter is not None:
+            self._buttons[page.enter].setDefault(True)
 
     def _make_button(self, action: Action, page: Page) -> Any:
         button, pressed = self._widgets.QPushButton(action.label.replace("&", "&&")), self._pressed
         # On a page without a default, Qt would make the first button that of Enter.
-        button.setAutoDefault(page.default is not None)
+        button.setAutoDefault(page.enter is not None)
         if action in page.answers or (page.field and action is page.field.action):
             button.setObjectName("main" if action is page.default else "other")
         else:
@@ -456,7 +473,7 @@ class _Window:
         if page.starts_in_field:
             self._entry.setFocus()
         else:
-            (self.dialog if page.default is None else self._buttons[page.default]).setFocus()
+            (self.dialog if page.enter is None else self._buttons[page.enter]).setFocus()
 
     def _escape(self) -> None:
         assert self._page is not None

@@ -32,9 +32,16 @@ class Reminder:
     """Opens the license window in a running program when its license is about to end.
 
     ``new_view`` creates that window, which must not take the keyboard focus from the program.
+    The reminder is postponed while ``may_open`` returns False.
     """
 
-    def __init__(self, acquisition: Acquisition, new_view: Callable[[], View]) -> None:
+    def __init__(
+        self,
+        acquisition: Acquisition,
+        new_view: Callable[[], View],
+        may_open: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._may_open = may_open
         self._keys, self._product = acquisition.keys, acquisition.product
         self._title, self._new_view = acquisition.title, new_view
         # A user who has just entered a license was shown its end on the page of thanks.
@@ -58,6 +65,8 @@ class Reminder:
         if loop.is_dialog_open():
             # That dialog tells the user as much.
             self._close()
+        elif self._shown is None and not self._may_open():
+            return IDLE_MS
         elif self._window is not None:
             self._run_window(*self._window)
         elif self._is_due is not None:

@@ -18,19 +18,20 @@ from palclient.client.arguments import (
 from palclient.client.lease import Lease
 from palclient.config import Config, TypedServers, check_search, find_servername
 from palclient.core.retry import RetryPolicy
-from palclient.dialog.local_terms import (
-    LocalTerms,
-    read_terms,
-)
-from palclient.errors import (
-    ConfigError,
-)
+from palclient.dialog.local_terms import LocalTerms, read_terms
+from palclient.errors import ConfigError
 from palclient.formats.access_key import parse_access_key
 from palclient.models import ServerName
 
 # The arguments of ``checkout`` that find its servers, and those that make its request.
 SEARCH_ARGUMENTS = ("servers", "ini", "app", "ini_names")
 _OF_REQUEST = ("feature", "version", "count", "timeout", "wait", "reacquire", "offline", "ttl")
+
+
+def select_checkout_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those ``arguments`` of ``acquire`` that are keyword arguments of ``checkout``."""
+    names = inspect.signature(checkout).parameters
+    return {name: arguments[name] for name in names if name != "feature"}
 
 
 class Request:
@@ -62,7 +63,7 @@ class Request:
         self.version: str = every["version"]
         self.wait_s = checked.limits.wait_s
         self.license_file = check_license_file(every["license_file"], self.publisher_keys)
-        check_license_file(every["trial_file"], self.publisher_keys, "trial_file")
+        self.trial_file = check_license_file(every["trial_file"], self.publisher_keys, "trial_file")
 
     @property
     def is_searched(self) -> bool:

@@ -14,12 +14,7 @@ from palclient.dialog import running
 from palclient.dialog.key_calls import KeyCalls
 from palclient.dialog.request import SEARCH_ARGUMENTS
 from palclient.dialog.server_field import Finding, examine
-from palclient.errors import (
-    CheckoutDenied,
-    ConfigError,
-    PalError,
-    SeatsTaken,
-)
+from palclient.errors import CheckoutDenied, ConfigError, PalError, SeatsTaken
 from palclient.events import Event, Waiting
 from palclient.licenses.versions import version_key
 from palclient.models import FeatureUsage, SeatHolder

@@ -9,10 +9,7 @@ from palclient.config import TypedServers
 from palclient.dialog.navigation import Navigation
 from palclient.dialog.page import State
 from palclient.dialog.server_field import Finding, read_key, read_typed
-from palclient.errors import (
-    ConfigError,
-    ServerNameError,
-)
+from palclient.errors import ConfigError, ServerNameError
 from palclient.formats.servername import parse_servername
 from palclient.keys.shop import tidy
 from palclient.models import ServerName
@@ -47,6 +44,7 @@ class ServerForm:
             typed = read_typed(text)
         except ServerNameError as error:
             self.correct(error)
+            self._navigation.is_edited = True
             return False
         except ConfigError:
             self._refuse_key()
@@ -103,7 +101,7 @@ class ServerForm:
         self.typed = None
         self.draft = str(servers.servername)
         self._offered = servers
-        self._navigation.enter(State.SERVER, can_go_back=True)
+        self._navigation.enter(State.SERVER, is_chosen=True)
 
     def offer_typed(self) -> None:
         """Keep the TLS setting and key of the typed servers, should the user submit them again."""
@@ -112,6 +110,10 @@ class ServerForm:
     def use_configured(self) -> None:
         """Make the next checkout use the configured servers."""
         self.typed = None
+
+    def discard_draft(self) -> None:
+        """Forget a corrected name, which may be from settings that have changed since."""
+        self.draft = None
 
     def discard_input(self) -> None:
         """Forget the typed servers and the draft."""

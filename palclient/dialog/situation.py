@@ -50,6 +50,8 @@ class Situation(Value):
         is_add_on: Whether the license that the user entered last was only for add-ons.
         is_deactivated: Whether the user has just taken the license off this computer.
         is_reminder: Whether the window has opened by itself in a running program.
+        obstacle: The error in the settings that any typed server would fail with, or None.
+        is_outdated: Whether the settings have changed since ``error``.
         cancel: The button that ends the dialog.
         task: The status text while the action of a pressed button runs, such as "Asking your
             supplier".
@@ -76,6 +78,8 @@ class Situation(Value):
     is_add_on: bool
     is_deactivated: bool
     is_reminder: bool
+    obstacle: ConfigError | None
+    is_outdated: bool
     can_go_back: bool
     cancel: Action
     task: str

@@ -28,13 +28,9 @@ from palclient.dialog.page import State as State
 from palclient.dialog.request import Request
 from palclient.dialog.seat_calls import SeatCalls
 from palclient.dialog.server_form import ServerForm
-from palclient.dialog.standing import (
-    Kind,
-    Standing,
-)
-from palclient.errors import (
-    ConfigError,
-)
+from palclient.dialog.settings_watch import SettingsWatch
+from palclient.dialog.standing import Kind, Standing
+from palclient.errors import ConfigError
 from palclient.platforms.clock import monotonic
 from palclient.product import Product
 from palclient.translation import translate
@@ -128,6 +124,14 @@ class Acquisition:
             acquirer=acquirer,
         )
         self._borrowing = Borrowing(task, navigation, observer, acquirer)
+        self._settings = SettingsWatch(
+            request=seats.request,
+            calls=calls,
+            navigation=navigation,
+            observer=observer,
+            form=self._form,
+            acquirer=acquirer,
+        )
         observer.schedule_look(QUIET_S / 2)
 
     @property
@@ -152,6 +156,7 @@ class Acquisition:
         return cls(lease.feature, title, running.recall_arguments(lease), product, lease)
 
     def __enter__(self) -> Self:
+        self._settings.start()
         if self._observer.lease is None:
             self._acquirer.start()
         else:
@@ -160,6 +165,7 @@ class Acquisition:
 
     def __exit__(self, *_error: object) -> None:
         self._acquirer.stop()
+        self._settings.stop()
         self._observer.stop()
         if self._observer.lease is not None and self._owns_lease:
             self._observer.lease.checkin(wait=False)
@@ -176,6 +182,7 @@ class Acquisition:
         """
         # The attempt comes first, because its outcome may cancel other calls.
         self._calls.deliver("attempt")
+        self._settings.advance()
         self._calls.deliver()
         self._task.advance()
         self._acquirer.advance()
@@ -186,6 +193,10 @@ class Acquisition:
         self._renewal.advance()
         is_due = self._observer.is_lease_described or monotonic() >= self._show_at
         return self._compose() if is_due and not self.is_done else None
+
+    def note_edit(self) -> None:
+        """Record that the user has typed into the page's field, so that the page is kept."""
+        self._navigation.is_edited = True
 
     def press(self, action: Action, text: str = "") -> str:
         """Carry out the ``action`` of a button that the user has pressed.
@@ -267,8 +278,11 @@ class Acquisition:
         is_waiting = old.kind is Kind.LOST or self._navigation.state is State.PURCHASE
         if self._navigation.state is State.LEASE:
             self._navigation.notice = ""
-        elif is_waiting and self._form.typed is None and not self._compose().starts_in_field:
-            self._acquirer.show_lease()
+        elif is_waiting and self._form.typed is None:
+            is_in_use = self._navigation.is_edited or self._navigation.is_chosen
+            if not (is_in_use and self._compose().starts_in_field):
+                self._navigation.clear_messages()
+                self._acquirer.show_lease()
 
     def _compose(self) -> Page:
         # Most starts show no page, and should not pay for these imports.
@@ -299,6 +313,8 @@ class Acquisition:
             is_add_on=self._entry.is_add_on,
             is_deactivated=self._entry.is_deactivated,
             is_reminder=self.is_reminder,
+            obstacle=self._settings.obstacle,
+            is_outdated=self._navigation.is_outdated,
             can_go_back=self._navigation.can_go_back,
             cancel=cancel if self._owns_lease else Action.CLOSE,
             task=self._task.status,

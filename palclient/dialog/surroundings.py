@@ -8,16 +8,10 @@ from palclient.client.lease import Lease
 from palclient.config import find_site_config
 from palclient.dialog import running
 from palclient.dialog.key_calls import KeyCalls
-from palclient.dialog.local_terms import (
-    LocalTerms,
-    find_refusal,
-)
+from palclient.dialog.local_terms import LocalTerms, find_refusal
 from palclient.dialog.modules import Module
 from palclient.dialog.request import Request
-from palclient.errors import (
-    ConfigError,
-    LocalLicenseRefused,
-)
+from palclient.errors import ConfigError, LocalLicenseRefused
 from palclient.values import Value, replace
 
 

@@ -16,9 +16,12 @@ from tkinter import filedialog, ttk
 from typing import Any
 
 from palclient.dialog.page import Action, Page
+from palclient.dialog.tk_stacking import Stacking, is_unmanaged
 from palclient.dialog.tk_style import Emblem, Look
 
 WIDTH_CHARS, TABLE_ROWS = 54, 5
+# How often the dialog checks whether a splash screen covers it.
+STACKING_TICKS = 25
 # Tcl aborts the process if an interpreter is freed on another thread, as the garbage collector may
 # do. So those that were made here stay until the end.
 _interpreters: list[Any] = []
@@ -89,6 +92,12 @@ class TkView:
             )
         self._window.draw(page)
 
+    def raise_window(self) -> None:
+        """Bring the window to the front, if it has appeared."""
+        if self._window is not None:
+            with suppress(tk.TclError):  # it was destroyed with its parent
+                self._window.raise_window()
+
     def read_field(self) -> str:
         """Return what the user has typed into the page's input field, or chosen in it."""
         return self._window.field.get() if self._window else ""
@@ -143,6 +152,17 @@ def _repeat(tcl: Any, step: Callable[[], int | None]) -> None:
         tcl.createtimerhandler(pause_ms, partial(_repeat, tcl, step))
 
 
+def may_open_reminder(parent: tk.Misc | None) -> bool:
+    """Return False on macOS while the user works in another application.
+
+    There Tk activates the application when it maps a window, which would take the keyboard away.
+    """
+    if sys.platform == "darwin":
+        widget = parent if _exists(parent) else getattr(tk, "_default_root", None)
+        return widget is not None and _exists(widget) and bool(str(widget.tk.call("focus")))
+    return True
+
+
 def _exists(widget: tk.Misc | None) -> bool:
     with suppress(tk.TclError):  # its root is destroyed
         return widget is not None and bool(widget.winfo_exists())
@@ -177,14 +197,16 @@ class _Window:
         self._is_modal, self._has_appeared = is_modal, False
         self.top = top = tk.Toplevel(owner)
         top.withdraw()
+        self._stacking = Stacking(top)
         if not is_modal:
             # An X11 window manager then does not give the keyboard to the window when it appears.
             top.focusmodel("active")
             top.bind("<ButtonPress>", self._take_keyboard)
         top.title(title)
         top.resizable(width=False, height=False)
-        # The dialog of a hidden window would be hidden, too.
-        if owner.winfo_viewable():
+        # The dialog of a hidden window would be hidden, too. That of an unmanaged window might have
+        # no entry in the taskbar.
+        if owner.winfo_viewable() and not is_unmanaged(owner.tk, owner):
             top.transient(owner)
         top.protocol("WM_DELETE_WINDOW", self._cancel)
         top.bind("<Escape>", lambda _: self._escape())
@@ -263,12 +285,21 @@ class _Window:
         self._field_label = self._make_label(self._form, look.colors.muted)
         self._field_label.grid(row=0, columnspan=2, sticky="w", pady=(0, look.line // 5))
         self._entry = ttk.Entry(self._form, style=look.name("Field", "TEntry"))
+        # Tk binds Ctrl+A to "start of line" on X11. macOS users expect that, and select with Cmd+A.
+        if sys.platform != "darwin":
+            for key in ("<Control-a>", "<Control-A>"):
+                self._entry.bind(key, self._select_all)
         self._choice = ttk.Combobox(
             self._form, state="readonly", style=look.name("Field", "TCombobox")
         )
         for each in (self._entry, self._choice):
             each.grid(row=1, column=0, sticky="nsew")
         self.field = self._entry
+
+    def _select_all(self, _: tk.Event[tk.Misc]) -> str:
+        self._entry.selection_range(0, "end")
+        self._entry.icursor("end")
+        return "break"
 
     def _add_table(self, column: tk.Frame) -> None:
         self._list = self._make_frame(column)
@@ -316,7 +347,7 @@ class _Window:
         if old is None or (old.facts, old.contacts) != (page.facts, page.contacts):
             self._fill_rows(page)
         if old is None or (old.turn, old.field) != (page.turn, page.field):
-            self._fill_field(page, is_new=old is None or old.turn != page.turn)
+            self._fill_field(page, old)
         if old is None or not page.has_buttons_of(old):
             last = str(self.top.tk.call("focus", "-lastfor", self.top))
             focused = next((key for key, each in self._buttons.items() if str(each) == last), None)
@@ -353,9 +384,10 @@ class _Window:
                 value.grid(row=number, column=1, sticky="nw", pady=gap)
                 self._in_rows += label, value
 
-    def _fill_field(self, page: Page, *, is_new: bool) -> None:
+    def _fill_field(self, page: Page, old: Page | None) -> None:
         if (field := page.field) is None:
             return
+        is_new = old is None or old.turn != page.turn
         self._field_label.configure(text=field.label)
         self.field = self._choice if field.choices else self._entry
         for each in (self._entry, self._choice):
@@ -366,7 +398,7 @@ class _Window:
                 self._choice.set(field.text)
                 # Tk would keep as many characters selected as the former choice had.
                 self._choice.selection_clear()
-        else:
+        elif page.refills_field(old, self._entry.get()):
             self._entry.configure(show="\N{BULLET}" if field.is_secret else "")
             self._entry.delete(0, "end")
             self._entry.insert(0, field.text)
@@ -398,7 +430,7 @@ class _Window:
                 text=action.label,
                 style=self._look.name("Main" if action is page.default else kind, "TButton"),
                 cursor="hand2" if kind.endswith("Link") else "",
-                default="active" if action is page.default else "normal",
+                default="active" if action is page.enter else "normal",
                 command=partial(self._pressed.append, action),
             )
             return self._buttons[action]
@@ -428,7 +460,7 @@ class _Window:
         assert self._page is not None
         if self._page.starts_in_field:
             return self.field
-        return self.top if self._page.default is None else self._buttons[self._page.default]
+        return self.top if self._page.enter is None else self._buttons[self._page.enter]
 
     def _appear(self) -> None:
         top, owner = self.top, self._owner
@@ -461,15 +493,24 @@ class _Window:
         """
         if not self.top.winfo_exists():
             return False
+        self._ticks += 1
+        if self._is_modal and self._has_appeared and self._ticks % STACKING_TICKS == 0:
+            self._stacking.update()
         if self._page is not None and self._page.is_busy:
-            self._ticks += 1
             self._bar.place(relx=(self._ticks / 70 + 0.6) % 1.3 - 0.3, relwidth=0.3, relheight=1)
         if not self._has_appeared and self.top.winfo_viewable():
             self._has_appeared = True
             (self._take_input if self._is_modal else self._leave_input)()
         return True
 
+    def raise_window(self) -> None:
+        self.top.deiconify()
+        self.top.lift()
+        # The next tick takes the keyboard focus again.
+        self._has_appeared = False
+
     def _take_input(self) -> None:
+        self._stacking.update()
         # The window may have had the keyboard for a moment, and a Tab has moved the focus.
         last = self.top.focus_lastfor()
         (last if last and last is not self.top else self._find_focus()).focus_force()
@@ -497,11 +538,12 @@ class _Window:
             event.widget.invoke()
         elif event.widget is self._choice and self._page.field and self._page.field.action:
             self._pressed.append(self._page.field.action)
-        elif self._page.default is not None:
-            self._pressed.append(self._page.default)
+        elif self._page.enter is not None:
+            self._pressed.append(self._page.enter)
 
     def close(self) -> None:
         had_keyboard = self._is_modal or self._has_keyboard()
+        self._stacking.restore()
         self.top.destroy()
         self._emblem.close()
         if self._old_focus and had_keyboard:

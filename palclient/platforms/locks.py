@@ -25,6 +25,11 @@ def get_unpatched(module: ModuleType, name: str) -> Any:
     return getattr(module, name) if gevent is None else gevent.get_original(module.__name__, name)
 
 
+def get_thread_id() -> int:
+    """Return the id of this native thread."""
+    return _thread.get_native_id()
+
+
 def get_socket_owner() -> int:
     """Return the id of this native thread if sockets are bound to it, as under gevent; else 0."""
     return 0 if find_gevent() is None else _thread.get_native_id()

@@ -1,6 +1,7 @@
 """A virtual screen for the tests of programs with windows."""
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.event_loops import has_module
+from tests.support.processes import wait_until
 
 
 def need(module, *programs):
@@ -38,3 +40,23 @@ def virtual_screen(scale=1):
     finally:
         server.terminate()
         server.wait()
+
+
+@contextmanager
+def managed_screen(folder):
+    """Yield the environment of a new screen with the window manager Openbox."""
+    need(None, "openbox")
+    with virtual_screen() as environment:
+        own = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(folder))
+        manager = subprocess.Popen(
+            ["openbox", "--sm-disable", "--startup", shlex.join(["touch", str(folder / "ready")])],
+            env=os.environ | environment | own,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
+        try:
+            wait_until((folder / "ready").exists, "the window manager")
+            yield environment
+        finally:
+            manager.kill()
+            manager.wait()

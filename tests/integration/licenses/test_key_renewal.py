@@ -110,7 +110,9 @@ class World:
 
     def start(self, feature="F", product=None, **more):
         work = self.work(feature, product, **more)
-        return work, self._stack.enter_context(work.check_out(None, 0.0))
+        lease = self._stack.enter_context(work.check_out(None, 0.0))
+        work.keys.select_renewer(lease)
+        return work, lease
 
     def run_once(self, *what, **more):
         """Start a program, let it finish its renewal, and end it; return its last day."""

@@ -11,7 +11,7 @@ import pytest
 
 from palclient import Product, activate_license, renew_license
 from palclient.client import wall_clock
-from palclient.dialog import background, desktop, reminder
+from palclient.dialog import background, desktop, reminder, settings_watch
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.keys import functions, keyring, renewer
 
@@ -22,7 +22,8 @@ START = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
 class Call:
     """A ``BackgroundCall`` that runs at once, or else when ``queue`` is worked off."""
 
-    def __init__(self, call, _discard=None, *, queue=None):
+    def __init__(self, call, discard=lambda _: None, *, queue=None):
+        self._discard = discard
         self._call, self.is_done = call, False
         if queue is None:
             self.run()
@@ -43,7 +44,8 @@ class Call:
         return self._result
 
     def cancel(self):
-        pass
+        if self.is_done and self._error is None:
+            self._discard(self._result)
 
 
 class Window:
@@ -136,6 +138,9 @@ class Computer:
         self.calls, self.reminders, self.programs, self.opened = [], [], [], []
         self._ticks, self._checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
+        monkeypatch.setattr(settings_watch, "monotonic", lambda: self.now)
+        # Reading the settings at every step would slow the simulated years down.
+        monkeypatch.setattr(settings_watch, "READ_S", 6 * HOUR)
         for module in (background, reminder, keyring, functions):
             monkeypatch.setattr(module, "BackgroundCall", Call)
         # A check of the keys runs only after ``acquire`` has returned, as with a slow shop.

@@ -104,6 +104,7 @@ application = QtWidgets.QApplication([])
 window = QtWidgets.QMainWindow()
 window.setGeometry(0, 0, 900, 600)
 window.setVisible(parent_kind == "shown")
+exec(arguments.pop("setup", ""))
 close_parent, clipboard = window.close, application.clipboard().text
 
 def dialogs():
@@ -240,14 +241,14 @@ class User:
                 self._read()
         raise AssertionError(f"Tab does not reach {label}: {self.child.said}")
 
-    def picks(self, path):
-        """Type a path into the toolkit's window for choosing a file."""
+    def picks(self, path, meanwhile="pass"):
+        """Run the code ``meanwhile``, and type a path into the toolkit's file chooser."""
         search = ("search", "--sync", "--onlyvisible", "--name", "^Choose license file$")
         self._run("xdotool", *search, "windowfocus", "--sync")
         while self.shown["focus"] is not None:
             self._read()
         # The thread that reads this line runs meanwhile, and so does that of the renewals.
-        self.child.send_line("print('alive', flush=True)")
+        self.child.send_line(f"{meanwhile}; print('alive', flush=True)")
         self.child.wait_for("alive")
         self._run("xdotool", "type", "--", str(path))
         self.presses("Return")

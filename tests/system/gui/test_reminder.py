@@ -115,13 +115,43 @@ def test_a_reminder_comes_later_and_leaves_the_keyboard_with_the_program(begin, 
         # Qt leaves that to the window manager, and the screen has none.
         user.child.send_line("dialogs()[0].activateWindow()")
     user.sees("Renew...")
-    user.presses("Return")
+    # On Wayland the reminder gets the keyboard while the user is still typing.
+    assert user.shown["focus"] == ""
+    user.presses("space", "Return")
+    user.chooses("Help")
+    user.sees("Copy details")
+    user.waits_for("opened", [])
+    user.presses("Escape")
+    user.sees("Renew...")
+    user.chooses("Renew...")
     user.sees("Finish your purchase")
     user.photographs("paying")
     user.waits_for("opened", ["https://shop.example/card"])
     user.presses("Escape")
     user.waits_for("len(dialogs())", "0")
     end(user)
+
+
+ON_MACOS = """
+import types, palclient.dialog.tk_view as view
+view.sys = types.SimpleNamespace(platform="darwin")
+answers = []
+palclient.tk.may_open_reminder = lambda parent: (
+    answers.append(view.may_open_reminder(parent)) or answers[-1]
+)
+"""
+
+
+@pytest.mark.parametrize("toolkit", ["Tk"])
+def test_on_macos_the_reminder_waits_until_the_application_is_active(begin):
+    user = begin(f"{ACTIVATED}{ON_MACOS}answer = unpaid")
+    user.child.wait_for("started")
+    user.child.send_line("other = tk.Tk(); other.update(); other.focus_force()")
+    user.waits_for("root.focus_get()", "None")
+    user.child.send_line("move_clock(days=27); answers.clear()")
+    user.waits_for("(answers[:8], len(dialogs()))", ([False] * 8, 0))
+    user.child.send_line("editor.focus_force()")
+    notices(user, "card was declined")
 
 
 def test_a_program_ends_while_its_reminder_is_open(begin):

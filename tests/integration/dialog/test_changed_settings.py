@@ -1,0 +1,200 @@
+"""An open dialog whose settings are corrupt or change, without a window and against palserver."""
+# ruff: noqa: F811 - fixtures
+
+from itertools import count
+
+import pytest
+
+from palclient import checkout
+from palclient.dialog import settings_watch
+from palclient.dialog.states import Action, State
+from palclient.issuing import Feature
+from tests.support.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
+from tests.support.processes import wait_until
+from tests.support.servers import PalServer, new_id
+
+pytestmark = [pytest.mark.real, pytest.mark.long]
+
+SEMICOLONS = "1@127.0.0.1;2@127.0.0.1;3@127.0.0.1"
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch):
+    monkeypatch.setattr(settings_watch, "READ_S", 0.02)
+    monkeypatch.setattr(settings_watch, "REPEAT_S", 0.1)
+
+
+@pytest.fixture(scope="module")
+def good(tmp_path_factory):
+    """Return the name of a server with free seats."""
+    with PalServer(tmp_path_factory.mktemp("good") / "server") as server:
+        server.write_license(F="permanent 99")
+        yield server.start().servername
+
+
+@pytest.fixture
+def deploy(tmp_path):
+    def deploy(content, folder="site"):
+        """Replace an INI file with these bytes, or with one that has this SERVERNAME."""
+        if isinstance(content, str):
+            content = f"[License]\nSERVERNAME={content}\n".encode()
+        (tmp_path / folder).mkdir(exist_ok=True)
+        (new := tmp_path / "new.ini").write_bytes(content)
+        return new.replace(tmp_path / folder / "palclient.ini")
+
+    return deploy
+
+
+def settle(dialog):
+    """Return the page once the dialog has read the current files, and finished any retry."""
+    for _ in range(3):
+        before = dialog._settings._snapshot
+        wait_until(
+            lambda old=before: dialog.advance() is None or dialog._settings._snapshot is not old,
+            "a read",
+        )
+    wait_until(lambda: dialog.advance() is None or "retry" not in dialog._calls, "the retry")
+    assert not dialog.is_done
+    return dialog.advance()
+
+
+@pytest.mark.parametrize("content", [None, SEMICOLONS])
+@pytest.mark.parametrize("action", [None, Action.HELP, Action.CHANGE_SERVER])
+def test_a_deployed_file_brings_a_seat(begin, deploy, good, content, action):
+    if content:
+        deploy(content)
+    reach(dialog := begin(), State.SERVER)
+    if action:
+        dialog.press(action)
+    deploy(good)
+    finish(dialog).checkin()
+
+
+def test_an_error_between_two_reads_does_not_last(begin, deploy, good, monkeypatch):
+    monkeypatch.setattr(settings_watch, "monotonic", lambda: 0.0)
+    deploy(good)
+    reach(dialog := begin("OTHER"), State.REFUSED)
+    deploy(b"[Lic")
+    dialog.press(Action.RETRY)
+    reach(dialog, State.SERVER)
+    deploy(good)
+    monkeypatch.setattr(settings_watch, "monotonic", count(1).__next__)
+    reach(dialog, State.REFUSED)
+
+
+def test_a_deployed_license_file_is_used(begin, local_license):
+    reach(dialog := begin(**local_license.arguments), State.NO_LICENSE)
+    local_license.write("F")
+    finish(dialog).checkin()
+
+
+def test_a_deployed_file_wins_over_a_typed_server_that_is_down(
+    begin, deploy, good, server, tmp_path
+):
+    reach(dialog := begin(timeout=0), State.SERVER)
+    dialog.press(Action.CONNECT, server.servername)
+    reach(dialog, State.NO_ANSWER)
+    deploy(good)
+    finish(dialog).checkin()
+    assert not (tmp_path / "user").exists()
+
+
+def test_an_untouched_page_shows_the_new_error(begin, deploy, server):
+    deploy(SEMICOLONS)
+    reach(dialog := begin(timeout=0), State.SERVER, "semicolons")
+    deploy(server.servername)
+    assert reach(dialog, State.NO_ANSWER, server.servername).problem == ""
+
+
+@pytest.mark.parametrize("is_edited", [True, False])
+def test_a_form_in_use_stays_until_the_new_server_is_up(begin, deploy, server, is_edited):
+    reach(dialog := begin(timeout=0), State.SERVER)
+    dialog.note_edit() if is_edited else dialog.press(Action.CHANGE_SERVER)
+    before = dialog.advance()
+    for content in (SEMICOLONS, b"\x89PNG\0\1", server.servername):
+        deploy(content)
+        page = settle(dialog)
+        assert (page.state, page.turn) == (State.SERVER, before.turn)
+    assert (Action.RETRY if is_edited else Action.BACK) in page.buttons
+    server.start()
+    finish(dialog).checkin()
+
+
+def test_the_place_in_the_queue_is_kept_until_other_servers_grant(begin, deploy, server, good):
+    server.start().take()
+    deploy(server.servername)
+    before = reach(dialog := begin(), State.QUEUED, "number 1 of 1")
+    for content in (SEMICOLONS, server.servername):
+        deploy(content)
+        assert (settle(dialog).turn, server.pool()["queued"]) == (before.turn, 1)
+    deploy(good)
+    finish(dialog).checkin()
+    wait_until(lambda: server.pool()["queued"] == 0, "the place is given up")
+
+
+def test_a_missing_file_starts_no_trial_in_the_queue(begin, deploy, server, local_license):
+    sign(server, local_license, Feature("F", seats=1)).take(taken := new_id())
+    local_license.write_trial("F", shipped=True)
+    path = deploy(server.servername)
+    reach(dialog := begin(**local_license.arguments), State.QUEUED, "number 1 of 1")
+    path.unlink()
+    settle(dialog)
+    server.give_back(taken)
+    with finish(dialog) as lease:
+        assert not lease.is_trial
+
+
+def test_a_refusal_is_not_repeated_for_unchanged_settings(begin, deploy, good):
+    deploy(good)
+    reach(dialog := begin("OTHER"), State.REFUSED)
+    error = dialog._acquirer.error
+    deploy(good)
+    settle(dialog)
+    assert dialog._acquirer.error is error
+
+
+def test_a_removed_seat_is_retried_only_after_the_user_has_asked(begin, deploy, server, good):
+    deploy(server.start().servername)
+    dialog = begin(lease := checkout("F", ttl=1))
+    user = server.pool()["holders"][0]["holder"]["user"]
+    assert server.command("remove", "F", user, "--force").returncode == 0
+    reach(dialog, State.LEASE, "has taken back")
+    deploy(good)
+    settle(dialog)
+    assert not lease.valid
+    deploy(SEMICOLONS)
+    dialog.press(Action.RETRY)
+    reach(dialog, State.SERVER)
+    settle(dialog)
+    deploy(good)
+    assert reach(dialog, State.LEASE, "from your server").problem == ""
+
+
+@pytest.mark.parametrize("place", ["user", "site", "named"])
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR",
+        b"\xff\xfe[\0L",
+        "1@127.0.0.1\nTLS=maybe",
+        f"{SEMICOLONS}\nTLS=maybe",
+        "1@127.0.0.1\nCAFILE=missing.pem",
+        "1@127.0.0.1\nPROXY=::",
+        "1@127.0.0.1\nSERVERNAME=2@127.0.0.1",
+        "1@127.0.0.1LICENSE_ACCESS_KEY=the-key-of-the-site",
+        b"\0" * 58,
+        b"",
+        b"SERVERNAME",
+    ],
+)
+def test_a_corrupt_file_is_named_unless_a_typed_server_helps(begin, deploy, good, place, content):
+    path = deploy(content, place)
+    dialog = begin(timeout=0, ini=path if place == "named" else None)
+    wait_until(lambda: dialog.advance().state is not State.CONNECTING, "the error")
+    page = settle(dialog)
+    if {Action.CHANGE_SERVER, Action.CONNECT} & set(page.buttons):
+        dialog.press(Action.CONNECT, good)
+    else:
+        assert str(path.parent) in page.facts[0].value
+        deploy(good, place)
+    finish(dialog).checkin()
