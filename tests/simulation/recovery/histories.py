@@ -32,6 +32,22 @@ def draw_history(seed):
     return [("add_dead_names",)] * (rng.random() < 0.25) + steps
 
 
+def draw_dialog_history(seed):
+    """Return a history in which a fault keeps the license dialog open while the site changes."""
+    draw = _Draw(Random(seed))
+    pick = draw.rng.choice
+    spoiled = [("spoil", rank, pick(["gone", "empty", "invalid"])) for rank in ("top", "named")]
+    of_server = [("stop", 0), ("sell", 0, "ended"), ("demand_key", 0, 1, False)]
+    steps = [("redirect", "site", 0), *pick([spoiled, [pick(of_server)]])]
+    for client in draw.clients:
+        # A trial would close the dialog immediately.
+        options = [each for each in client.split()[1:] if each != "trial"]
+        steps.append(("acquire", " ".join(["checkout", *options])))
+    for _ in range(pick([0, 1, 2, 4])):
+        steps += draw.change() + draw.use()
+    return [*steps, ("mend", draw.server), ("compare", seed)]
+
+
 class _Draw:
     """Draws steps, most of them for ``server``, to which the site was last redirected."""
 

@@ -17,6 +17,7 @@ from random import Random
 import palclient
 from palclient import AsyncClient, Client, ConfigError, Holder, PalError
 from tests.simulation.recovery import internals
+from tests.simulation.recovery.open_dialog import OpenDialog
 
 PROMISED_S = 30.0
 ROLLBACK_S = 10.0
@@ -95,7 +96,9 @@ def _has_tls(arguments):
 class Program:
     """The methods before `compare` are steps; a call that fails there is no fault."""
 
-    def __init__(self, site):
+    def __init__(self, site, patch):
+        self._patch = patch
+        self._dialogs = []
         self.site, self.world = site, site.world
         self.callers, self.held = {}, []
         self._new_results, self._quiet_since = {}, 0.0
@@ -138,6 +141,19 @@ class Program:
             return lease
         return None
 
+    def acquire(self, words):
+        """Open the license dialog, and leave it open. Only for the virtual world."""
+        self._dialogs.append(OpenDialog(self.world, self._patch, self.get_caller(words)))
+
+    def advance_dialogs(self):
+        """Run the open dialogs, and keep the lease of each one that closes."""
+        for dialog in tuple(self._dialogs):
+            dialog.advance()
+            if dialog.lease is not None:
+                dialog.close()
+                self._dialogs.remove(dialog)
+                self.held.append(Held(dialog.caller, dialog.lease, "auto"))
+
     def call(self, words, name):
         """Make one of `CALLS`, and return its `Result`."""
         return self._call(self.get_caller(words), name, self.world.step_timeout_s)
@@ -159,7 +175,9 @@ class Program:
             self.world.finish(held.lease.checkin())
 
     def close(self):
-        """Return all leases, and close all clients."""
+        """Return all leases, and close all dialogs and clients."""
+        while self._dialogs:
+            self._dialogs.pop().close()
         for held in self.held:
             self.world.finish(held.lease.checkin(wait=False))
         own = [each.client for each in self.callers.values() if each.client]
@@ -218,6 +236,7 @@ class Program:
         world, rng = self.world, Random(seed)
         world.wait(max(0.0, self.site.trouble_until - world.now))
         self._quiet_since = world.now
+        self._check_dialogs()
         self._expect(self._check_leases)
         if world.waits_for_trials and seed % 2 and any(each.lease.is_trial for each in self.held):
             self._expect(partial(self._check_leases, with_trials=True), PROMISED_S + TRIAL_S)
@@ -287,6 +306,18 @@ class Program:
                 f"'{caller.words}' has {running.text}, a new client {new.worth.name} {new.text}"
             )
             raise BrokenPromise(what, detail)
+
+    def _check_dialogs(self):
+        """Check that no dialog is open after the promised time if a new client gets a license."""
+        for dialog in self._dialogs:
+            dialog.retry_refusal()
+        while self._dialogs and self.world.now < self._quiet_since + PROMISED_S:
+            self.world.wait(1.0)
+            self.advance_dialogs()
+        while self._dialogs:
+            (dialog := self._dialogs.pop()).close()
+            new = self._ask_new(dialog.caller, "checkout")
+            self._require("dialog", dialog.caller, Result(Worth.NOTHING, str(dialog.page)), new)
 
     def _check_leases(self, *, with_trials=False):
         for held in self.held:

@@ -19,7 +19,9 @@ def open_program(kind=VirtualWorld, seed=0):
         tempfile.TemporaryDirectory(prefix="oracle-") as folder,
         pytest.MonkeyPatch.context() as patch,
         kind(Path(folder), patch.setattr, seed) as world,
-        closing(Program(ChangingSite(world, Path(folder), patch.setattr))) as program,
+        closing(
+            Program(ChangingSite(world, Path(folder), patch.setattr), patch.setattr)
+        ) as program,
     ):
         yield program
 
@@ -28,6 +30,7 @@ def play(program, steps):
     """Carry out steps. Raises BrokenPromise."""
     for name, *arguments in steps:
         (getattr(program, name, None) or getattr(program.site, name))(*arguments)
+        program.advance_dialogs()
         if program.world.faults:
             raise program.world.faults[0]
 
@@ -46,9 +49,9 @@ def find_fault(steps, kind=VirtualWorld, seed=0):
     return None
 
 
-def check_seed(seed, kind=VirtualWorld, *, shrinks=True):
+def check_seed(seed, kind=VirtualWorld, *, shrinks=True, draw=draw_history):
     """Run the history of a seed. Raises BrokenPromise, with the shrunk history in a note."""
-    steps = kind.adapt(draw_history(seed))
+    steps = kind.adapt(draw(seed))
     if (fault := find_fault(steps, kind, seed)) is None:
         return
     faults = [fault]
