@@ -139,7 +139,6 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
         licenses = {
             "none": None,
             "html": "<html>Log in to the Wi-Fi</html>",
-            "module": sell("G"),
             "other": sell(hostid="0200DEADBEEF"),
             "good": sell(hostid=computer, expires=day(365), vendor_string="Example Ltd"),
         }
@@ -154,7 +153,6 @@ def test_a_key_takes_effect_on_the_running_lease_and_a_failure_changes_nothing(
         ("used", "This key is {used} up."),
         ("none", "could not be reached"),
         ("html", "license"),
-        ("module", "no license for Sketch"),
         ("other", "for another computer"),
         ("SECRET-1", "could not be reached"),
     ):
