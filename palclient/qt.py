@@ -1,4 +1,4 @@
-"""Get a license, and follow its state, in a program on PySide6 or PyQt6.
+"""License dialogs and lease monitoring for PySide6 and PyQt6 applications.
 
 Import Qt before this module. ``docs/howto/desktop.md`` has an example.
 """
@@ -64,23 +64,24 @@ def acquire(  # noqa: D417 - ``checkout`` describes the others
     license_file: str | os.PathLike[str] | None = None,
     trial_file: str | os.PathLike[str] | None = None,
 ) -> Lease | None:
-    """Check out ``feature``, with a dialog if that takes over half a second or needs the user.
+    """Check out ``feature``, showing a dialog after half a second or if user input is needed.
 
-    Call it on the thread of the windows. It returns when it is done, and runs the event loop
-    meanwhile. The arguments from ``version`` on are those of ``palclient.checkout``.
+    Call this from the GUI thread. It blocks until it finishes, but keeps the event loop running.
+    The arguments from ``version`` on are those of ``palclient.checkout``.
 
     Args:
-        parent: A QWidget of the window that the dialog belongs to, or None.
+        parent: A QWidget in the dialog's parent window, or None.
         feature: The name in the license file.
         title: The title of the dialog.
-        product: Adds the name of the program, buying, activation by key, whom to ask, and a daily
-            reminder in the last days of a trial or a local license. With ``renews=True`` the keys
-            are renewed, and the user is reminded, for as long as the lease lives.
+        product: Adds the product name, purchasing, key activation, a support contact, and daily
+            reminders before a trial or node-locked license expires. With ``renews=True``, key
+            renewals and reminders continue for the lifetime of the lease.
         wait: Seconds to wait in the queue. By default, until a seat is free or the user cancels.
         offline: When to use a borrowed seat. By default, before contacting a server.
 
     Returns:
-        The lease, or None if the user gives up or ``parent`` is closed. No seat is held then.
+        The lease, or None if the user cancels or ``parent`` is closed. In that case, no seat is
+        held.
 
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
@@ -95,16 +96,16 @@ def acquire(  # noqa: D417 - ``checkout`` describes the others
 def show_license(
     parent: Any, lease: Lease, *, title: str | None = None, product: Product | None = None
 ) -> None:
-    """Show the license of a lease, valid or not, and let the user change it: "Help, License".
+    """Open the license window for a lease, valid or not, as from a "Help > License" menu item.
 
-    The user can buy, enter a license, name a server, and borrow or return a seat. That takes effect
-    on ``lease``; after a failure it keeps its present license. Call it on the thread of the
-    windows. It returns when the user closes the window, and runs the event loop meanwhile. If the
-    window for ``lease`` is already open, it is raised instead.
+    The user can buy or enter a license, choose a server, and borrow or return a seat. Changes apply
+    to ``lease``, which keeps its current license if a change fails. Call this from the GUI thread.
+    It blocks until the window closes, but keeps the event loop running. If the window for ``lease``
+    is already open, it is raised instead.
 
     Args:
-        parent: A QWidget of the window that the dialog belongs to, or None.
-        lease: From ``acquire``, or from any blocking checkout.
+        parent: A QWidget in the dialog's parent window, or None.
+        lease: A lease from ``acquire`` or any synchronous checkout.
         title: The title of the dialog.
         product: As for ``acquire``.
 
@@ -115,15 +116,15 @@ def show_license(
 
 
 class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
-    """Emits a signal at each change of a lease, on the thread that created this object.
+    """Emits a signal whenever a lease changes, on the thread that created this object.
 
-    The argument of each signal is the id of the lease. ``suspect``: a renewal is late, and the seat
-    is still held; ``recovered`` follows, or ``lost``. After ``lost`` comes ``held`` if the seat was
-    taken again. ``changed``: the lease has another source, or its license or loan another end, as
-    when a trial was bought or a seat borrowed.
+    Each signal carries the lease ID. ``suspect`` means that a renewal is overdue but the seat is
+    still held, and is followed by ``recovered`` or ``lost``. ``held`` follows ``lost`` if the seat
+    is reclaimed. ``changed`` means that the source, license expiration or borrowing period has
+    changed, for example after the user buys a license or borrows a seat.
 
     Args:
-        watched: A lease, or a client, all of whose leases are watched. May be asynchronous.
+        watched: A lease, or a client to watch all of its leases. May be asynchronous.
         parent: The QObject that owns this one, or None.
     """
 
@@ -152,7 +153,7 @@ class LeaseMonitor(QtCore.QObject):  # type: ignore[name-defined,misc]
 
     @Slot()  # type: ignore[untyped-decorator]
     def cancel(self) -> None:
-        """Return the lease, or close the client with its checkouts under way. Does not block."""
+        """Check in the lease, or close the client and cancel its checkouts. Does not block."""
         if isinstance(self._watched, Lease):
             # For a shared seat this ends only this use.
             self._watched.checkin(wait=False)

@@ -1,4 +1,4 @@
-"""Get a license in a Tk program. ``docs/howto/desktop.md`` has an example."""
+"""License dialogs for Tk applications. ``docs/howto/desktop.md`` has an example."""
 
 from __future__ import annotations
 
@@ -41,23 +41,24 @@ def acquire(  # noqa: D417 - ``checkout`` describes the others
     license_file: str | os.PathLike[str] | None = None,
     trial_file: str | os.PathLike[str] | None = None,
 ) -> Lease | None:
-    """Check out ``feature``, with a dialog if that takes over half a second or needs the user.
+    """Check out ``feature``, showing a dialog after half a second or if user input is needed.
 
-    Call it on the thread of the windows. It returns when it is done, and runs the event loop
-    meanwhile. The arguments from ``version`` on are those of ``palclient.checkout``.
+    Call this from the GUI thread. It blocks until it finishes, but keeps the event loop running.
+    The arguments from ``version`` on are those of ``palclient.checkout``.
 
     Args:
-        parent: A widget of the window that the dialog belongs to, or None.
+        parent: A widget in the dialog's parent window, or None.
         feature: The name in the license file.
         title: The title of the dialog.
-        product: Adds the name of the program, buying, activation by key, whom to ask, and a daily
-            reminder in the last days of a trial or a local license. With ``renews=True`` the keys
-            are renewed, and the user is reminded, for as long as the lease lives.
+        product: Adds the product name, purchasing, key activation, a support contact, and daily
+            reminders before a trial or node-locked license expires. With ``renews=True``, key
+            renewals and reminders continue for the lifetime of the lease.
         wait: Seconds to wait in the queue. By default, until a seat is free or the user cancels.
         offline: When to use a borrowed seat. By default, before contacting a server.
 
     Returns:
-        The lease, or None if the user gives up or ``parent`` is destroyed. No seat is held then.
+        The lease, or None if the user cancels or ``parent`` is destroyed. In that case, no seat is
+        held.
 
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
@@ -78,16 +79,16 @@ def show_license(
     title: str | None = None,
     product: Product | None = None,
 ) -> None:
-    """Show the license of a lease, valid or not, and let the user change it: "Help, License".
+    """Open the license window for a lease, valid or not, as from a "Help > License" menu item.
 
-    The user can buy, enter a license, name a server, and borrow or return a seat. That takes effect
-    on ``lease``; after a failure it keeps its present license. Call it on the thread of the
-    windows. It returns when the user closes the window, and runs the event loop meanwhile. If the
-    window for ``lease`` is already open, it is raised instead.
+    The user can buy or enter a license, choose a server, and borrow or return a seat. Changes apply
+    to ``lease``, which keeps its current license if a change fails. Call this from the GUI thread.
+    It blocks until the window closes, but keeps the event loop running. If the window for ``lease``
+    is already open, it is raised instead.
 
     Args:
-        parent: A widget of the window that the dialog belongs to, or None.
-        lease: From ``acquire``, or from any blocking checkout.
+        parent: A widget in the dialog's parent window, or None.
+        lease: A lease from ``acquire`` or any synchronous checkout.
         title: The title of the dialog.
         product: As for ``acquire``.
 

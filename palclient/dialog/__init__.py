@@ -1,4 +1,4 @@
-"""The license dialog: its states and texts without a toolkit, and the views that draw them.
+"""The license dialog: toolkit-independent states and text, and the views that render them.
 
 ``acquire`` and ``show_license`` each create an ``Acquisition``, which holds the dialog's state. A
 loop asks it for the current ``Page`` many times a second, lets a view draw that page, and passes on

@@ -10,6 +10,7 @@ it differ only in how they wait.
     event_loop.py           run a flow in the asyncio task that awaits it
     renewal_thread.py       the daemon thread that renews a client's leases
     background.py           move a blocking call to a thread
+    file_call.py            access files on a thread, in case a network share hangs
     polling.py              poll for changes that send no notification
     event_dispatch.py       deliver events to listeners on a separate thread
     loop_event_dispatch.py  deliver events on asyncio loops

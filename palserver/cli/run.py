@@ -120,7 +120,7 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
         "--etcd-port",
         metavar="PORT",
         type=etcd_config.port,
-        help=f"etcd port for --with-etcd; the next port is also used (default {DEFAULT_PORT})",
+        help=f"port for --with-etcd; the next port is also used (default {DEFAULT_PORT})",
     )
     add(
         "--etcd-prefix",
