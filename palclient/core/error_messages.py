@@ -40,14 +40,14 @@ ADVICE = {
     ),
     "over-max": "The options file limits how many of these seats this user or group may hold.",
     "reserved": "The options file reserves the rest of the pool for others.",
-    "too-many-asked": "Ask for fewer seats: one checkout never gets that many.",
+    "too-many-asked": "Request fewer seats. This count exceeds the limit for a single checkout.",
     "feature-unknown": (
         "The server's license file has no line for this feature. Check its spelling; palclient"
         " status --usage lists the features."
     ),
-    "not-served": "Ask the administrator of the server, who may need a new license file.",
+    "not-served": "Contact the server administrator, who may need a new license file.",
     "version-not-covered": (
-        "The license covers older versions only: ask for one of them, or renew the license."
+        "The license covers older versions only. Use an older version, or upgrade the license."
     ),
     "expired": "Renew the license, and install the new license file on each server.",
     "not-started": "Check the start date of the license, and the date on the servers.",
@@ -57,13 +57,14 @@ ADVICE = {
         " not on the list."
     ),
     UNAUTHORIZED: (
-        "Ask the administrator of the server for a key. Write it as LICENSE_ACCESS_KEY beside"
-        " SERVERNAME in the INI file, or set PALCLIENT_ACCESS_KEY; palclient config shows which"
-        " one counts."
+        "Ask the server administrator for an access key. Add it as LICENSE_ACCESS_KEY next to"
+        " SERVERNAME in the INI file, or set PALCLIENT_ACCESS_KEY. Run palclient config to see"
+        " which key is in use."
     ),
     "not-borrowable": "The license or the options file on the server does not allow borrowing.",
     "borrow-lowwater": (
-        "Wait until a borrowed seat is returned: the options file keeps the others for the network."
+        "Wait until a borrowed seat is returned. The options file reserves the remaining"
+        " seats for online use."
     ),
 }
 

@@ -1,4 +1,4 @@
-"""The checks of ``palclient doctor``: their codes, and each thing that they can find.
+"""The checks of ``palclient doctor``: their codes, and their possible findings.
 
 The codes and the names of the reasons are stable, for programs. The reference page is written from
 this table.
@@ -49,12 +49,12 @@ def _warning(advice: str) -> Reason:
     return Reason(verdict=Verdict.WARNING, advice=advice)
 
 
-_CORRECT_NAMES = "Correct SERVERNAME in the place that `palclient config` names."
+_CORRECT_NAMES = "Correct SERVERNAME. Run `palclient config` to see where it is set."
 _NEW_LICENSE = "Install a new license file on each server."
-_OVERLOADED = "The master is overloaded. Check its load; the network works."
+_OVERLOADED = "The master is overloaded, but the network is working. Check the server's load."
 _ACCESS_KEY = (
-    "Ask the administrator of the servers for an access key, and write it as LICENSE_ACCESS_KEY"
-    " beside SERVERNAME. `palclient config` shows which key counts."
+    "Ask the server administrator for an access key, and add it as LICENSE_ACCESS_KEY"
+    " next to SERVERNAME. `palclient config` shows which key is in use."
 )
 
 CONFIGURATION = CheckKind(
@@ -62,9 +62,11 @@ CONFIGURATION = CheckKind(
     name="configuration",
     subject="SERVERNAME is set and valid",
     reasons={
-        "invalid": _failure("Correct the configuration as the message says."),
+        "invalid": _failure("Fix the reported configuration error."),
         "ini-warning": _warning("Correct the INI file: other programs may read it differently."),
-        "lmstat-warning": _warning("Save the output of `lmstat` again, straight to a new file."),
+        "lmstat-warning": _warning(
+            "Run `lmstat` again, and save its unmodified output to a new file."
+        ),
     },
 )
 OUTRANKING = CheckKind(
@@ -73,17 +75,17 @@ OUTRANKING = CheckKind(
     subject="no other setting on this computer lists different servers",
     reasons={
         "overridden": _warning(
-            "A variable or the user's own file counts, not this INI file. If this file has the"
-            " right servers, remove the variable or the user's SERVERNAME line."
+            "An environment variable or per-user file overrides this INI file. If this file lists"
+            " the correct servers, remove the variable or the user's SERVERNAME line."
         ),
         "hidden": _failure(
-            "A variable or the user's own file counts, not this INI file, and none of its servers"
-            " answers. Remove the variable or the user's SERVERNAME line, or correct it."
+            "An environment variable or per-user file overrides this INI file with servers that"
+            " do not respond. Correct or remove the variable or the user's SERVERNAME line."
         ),
         "outranked": _warning(
-            "palclient ignores this setting, but FLEXnet programs obey it before any INI file."
-            " Remove it, or name the same servers; on Windows, `palclient redirect --registry"
-            " VENDOR` does that."
+            "palclient ignores this setting, but FLEXnet applications give it precedence over INI"
+            " files. Remove it or update it to match. On Windows, you can use `palclient redirect"
+            " --registry VENDOR`."
         ),
     },
 )
@@ -104,19 +106,19 @@ PORTS = CheckKind(
     subject="each server accepts connections on its port",
     reasons={
         "refused": _failure(
-            "The computer is up, but no program listens at this port. Start the license server"
-            " there, or correct the port. If it runs, see whether its log says that it listens on"
-            " a loopback address only."
+            "The host is up, but nothing is listening on this port. Start the license server"
+            " there, or correct the port. If it is already running, check its log to see whether"
+            " it is listening on a loopback address only."
         ),
         "no-connection": _failure(
-            "Check that the computer is on, and that no firewall between it and this one drops"
-            " connections to this port."
+            "Check that the host is up and that no firewall is blocking this port."
         ),
         "no-proxy": _failure(
-            "Check that the proxy runs, and its address (`palclient config`). It is never bypassed."
+            "Check that the proxy is running and that `palclient config` shows the correct"
+            " address. The proxy is never bypassed."
         ),
         "too-soon": _failure(
-            "Windows takes about 2 s to report a stopped server. Repeat this with --timeout 10."
+            "Windows takes about 2 s to report a stopped server. Try again with --timeout 10."
         ),
         "other-name": _failure(_CORRECT_NAMES),
     },
@@ -130,8 +132,8 @@ TLS = CheckKind(
             "Enable TLS on this server. Set TLS=no only if none of the servers uses TLS."
         ),
         "not-trusted": _failure(
-            "Renew an expired certificate. If the name differs, write the server in SERVERNAME as"
-            " in its certificate. If its issuer is unknown, add it to CAFILE."
+            "If the certificate has expired, renew it. If the host name does not match, use the"
+            " certificate's name in SERVERNAME. If the issuer is unknown, add it to CAFILE."
         ),
     },
 )
@@ -141,25 +143,25 @@ ANSWERS = CheckKind(
     subject="each server responds within half a second, using the palclient protocol",
     reasons={
         "silent": _failure(
-            "The program accepts connections and does not answer: it is frozen or overloaded, or a"
-            " FLEXnet server. Restart it, or see --lmstat."
+            "The server accepts connections but does not respond. Restart it if it is frozen or"
+            " overloaded. If it is a FLEXnet server, use --lmstat."
         ),
         "cut-off": _failure(
-            "The connection ends without an answer. A server that wants TLS does so (set TLS=yes),"
-            " and so do firewalls and FLEXnet servers (see --lmstat)."
+            "The connection was closed without a response. If the server requires TLS, set"
+            " TLS=yes. Otherwise, check for a firewall, or use --lmstat for a FLEXnet server."
         ),
         "other-service": _failure(
-            "Another program answers at this port, or a proxy in place of the server. Correct the"
-            " port, or exempt the servers from the proxy."
+            "An unrelated service or a proxy is responding on this port. Correct the port, or"
+            " bypass the proxy for the license servers."
         ),
         "gateway": _failure(
-            "A proxy or load balancer answers in place of the server. Check the user name and"
-            " password in PROXY, that it admits this computer, and that it reaches the server."
+            "A proxy or load balancer returned an error. Check the credentials in PROXY, and make"
+            " sure that the proxy allows this computer and can reach the server."
         ),
-        "refuses": _failure("Compare the versions of client and servers."),
+        "refuses": _failure("Check that the client and server versions are compatible."),
         "slow": _failure(
-            "Checkouts take several times as long, and failovers may fail. Check the network path"
-            " and the load of the server."
+            "Slow responses delay checkouts and can disrupt failovers. Check the network and the"
+            " server's load."
         ),
     },
 )
@@ -169,7 +171,7 @@ SIGNATURES = CheckKind(
     subject="each server can prove that it is licensed by the application's publisher",
     reasons={
         "not-signed": _failure(
-            "Check that SERVERNAME names your company's servers, and that they have the newest"
+            "Check that SERVERNAME lists your company's servers, and that they have the latest"
             " license file from the publisher."
         ),
     },
@@ -180,20 +182,20 @@ ORDER = CheckKind(
     subject="SERVERNAME lists the three servers of one triad: primary, secondary, tertiary",
     reasons={
         Mismatch.OTHER_TRIAD.value: _failure(
-            f"{_CORRECT_NAMES} If it is right, start that server with the license of this triad,"
-            " or remove the cause that it warns of."
+            f"{_CORRECT_NAMES} If it is already correct, start that server with this triad's"
+            " license, or resolve its warnings."
         ),
         Mismatch.SAME_SERVER.value: _failure(_CORRECT_NAMES),
         Mismatch.PART_OF_TRIAD.value: _failure(
-            "Name all three servers, or clients stop when this one does."
+            "List all three servers in SERVERNAME so that clients can fail over."
         ),
         Mismatch.ONE_ADDRESS.value: _warning(
-            "A load balancer should send all requests to the master. Without one, name all three"
-            " servers, or clients stop when this one does."
+            "If this is a load balancer, it should route all requests to the master. Otherwise,"
+            " list all three servers so that clients can fail over."
         ),
         Mismatch.WRONG_PLACE.value: _warning(
-            "palclient copes with it, but FLEXnet programs may not. Write the servers in the order"
-            " of the SERVER lines in the license file."
+            "List the servers in the same order as the SERVER lines in the license file."
+            " palclient accepts any order, but FLEXnet applications may not."
         ),
     },
 )
@@ -202,9 +204,11 @@ LICENSE_FILE = CheckKind(
     name="license file",
     subject="the --license file is valid and lists the same servers as SERVERNAME",
     reasons={
-        "error": _failure("`palclient license lint` shows the line, and what to write."),
-        "other-servers": _failure("Write the same servers, in the same order, in both."),
-        "warning": _warning("`palclient license lint` shows the line, and what to write."),
+        "error": _failure("Run `palclient license lint` to see the line and a suggested fix."),
+        "other-servers": _failure(
+            "List the same servers, in the same order, in SERVERNAME and the license file."
+        ),
+        "warning": _warning("Run `palclient license lint` to see the line and a suggested fix."),
     },
 )
 AGREEMENT = CheckKind(
@@ -225,21 +229,22 @@ QUORUM = CheckKind(
     subject="each server can reach the others",
     reasons={
         "no-quorum": _failure(
-            "The server reaches no other server. Start those, or open the network between the"
-            " three."
+            "This server cannot reach its peers. Start them, or check the network"
+            " between all three servers."
         ),
         "named-cause": _failure(
             "Fix the cause that the server reports. Its log has the details.", case_of="no-quorum"
         ),
         "not-ready": _warning(
-            "The server is not ready to serve. Repeat this in a minute, and then see its warnings."
+            "The server is not ready yet. Try again in a minute, and check its warnings if this"
+            " persists."
         ),
         "cut-link": _warning(
-            "Open the network between these two servers, in both directions: see both firewalls."
-            " Until then nobody gets a seat if the other server fails."
+            "Check that both firewalls allow traffic between these two servers, in both"
+            " directions. Until this is fixed, losing the third server causes an outage."
         ),
-        "down": _failure("`lmutil` does not reach this FLEXnet server. Start `lmgrd` there."),
-        "vendor-daemon": _failure("See the debug log on this server, and restart the daemon."),
+        "down": _failure("`lmutil` cannot reach this FLEXnet server. Start `lmgrd` there."),
+        "vendor-daemon": _failure("Check this server's debug log, and restart the vendor daemon."),
     },
 )
 MASTER = CheckKind(
@@ -247,16 +252,17 @@ MASTER = CheckKind(
     name="master",
     subject="one server is the master and the others follow it",
     reasons={
-        "no-master": _failure("Repair what the other checks report."),
+        "no-master": _failure("Fix the problems reported by the other checks."),
         "too-few": _failure(
-            "Repair what is reported above. Two of the three servers must run.", case_of="no-master"
+            "Fix the problems reported above. Two of the three servers must be running.",
+            case_of="no-master",
         ),
         "unreachable-master": _failure(
-            "The servers have a master that this computer does not reach. Repair what is reported"
-            " above."
+            "The servers have a master, but this computer cannot reach it. Fix the problems"
+            " reported above."
         ),
         "two-masters": _failure(
-            "One of them is outdated or cut off. Restart the one with the lower term."
+            "One of the two masters is stale or isolated. Restart the one with the lower term."
         ),
     },
 )
@@ -266,10 +272,12 @@ CLOCKS = CheckKind(
     subject="the server clocks are within 5 minutes of this computer's",
     reasons={
         "server-clock": _failure(
-            "Set the clock of this server: licenses begin and end by it, and logs mislead."
+            "Correct this server's clock. It determines when licenses start and expire, and the"
+            " timestamps in logs."
         ),
         "own-clock": _warning(
-            "Set the clock of this computer: certificates seem invalid, and logs mislead."
+            "Correct this computer's clock. The wrong time can cause certificate errors and"
+            " misleading log timestamps."
         ),
     },
 )
@@ -280,10 +288,12 @@ FEATURES = CheckKind(
     reasons={
         "overloaded": _failure(_OVERLOADED),
         "unauthorized": _failure(_ACCESS_KEY),
-        "no-answer": _failure("The master answers its status only. Check its load, and its log."),
+        "no-answer": _failure(
+            "The master only responds to status requests. Check its load and its log."
+        ),
         "unknown": _failure(
-            "Check the spelling, and the license file of the servers. Their log names the lines"
-            " that they do not serve."
+            "Check the feature name and the servers' license file. The server log lists any"
+            " license lines that are not being served."
         ),
         "expired": _failure(_NEW_LICENSE),
         "full": _failure(
@@ -305,13 +315,13 @@ SEAT = CheckKind(
         ),
         "expired": _failure(_NEW_LICENSE),
         "excluded": _failure(
-            "Change the options file of the servers. Another user or computer may be let in: repeat"
-            " this where the problem is."
+            "Update the options file on the servers. Rules depend on the user and computer, so"
+            " run this check where the problem occurs."
         ),
         "unauthorized": _failure(_ACCESS_KEY),
-        "denied": _failure("Correct the license file or the options file of the servers."),
+        "denied": _failure("Correct the license file or the options file on the servers."),
         "no-seat": _failure("Set PALCLIENT_LOG=debug to see each request."),
-        "late": _failure("Repeat this with a longer --timeout."),
+        "late": _failure("Try again with a longer --timeout."),
     },
 )
 TTL = CheckKind(
@@ -320,8 +330,8 @@ TTL = CheckKind(
     subject="the lease TTL is long enough to survive a failover",
     reasons={
         "short": _failure(
-            "Clients lose their seats when the master fails. Set a longer ttl, or a shorter"
-            " HEARTBEAT_INTERVAL, on the servers."
+            "Clients will lose their seats if the master fails. Increase the TTL or reduce"
+            " HEARTBEAT_INTERVAL on the servers."
         ),
     },
 )
@@ -329,5 +339,7 @@ WARNINGS = CheckKind(
     code="PAL-D17",
     name="warnings",
     subject="no server reports a storage problem, or a license or certificate that expires soon",
-    reasons={"warning": _warning("Tell the administrator of this server. Its log has more.")},
+    reasons={
+        "warning": _warning("Contact the server administrator. The server log has more details.")
+    },
 )

@@ -124,7 +124,7 @@ def test_the_commands(server, tmp_path, capsys, key, code):
     printed = "".join(capsys.readouterr())
     assert "client.ini, line 3" in printed
     assert " LICENSE_ACCESS_KEY=***" in printed
-    assert ("Ask the administrator of the servers for an access key" in printed) == bool(code)
+    assert ("Ask the server administrator for an access key" in printed) == bool(code)
     with zipfile.ZipFile(tmp_path / "bundle.zip") as file:
         assert "-secret-" not in printed + str([file.read(name) for name in file.namelist()])
 

@@ -239,9 +239,9 @@ main([*sys.argv[1:], "--servers", "1@127.0.0.1,2@localhost,3@127.0.0.1"])
     "command,words",
     [
         ("2.05 status", "unreachable: refused"),
-        ("2.05 doctor", "no program listens"),
+        ("2.05 doctor", "nothing is listening"),
         ("60 status --timeout 5", "too short for Windows to report a stopped server"),
-        ("60 doctor --timeout 20", "Repeat this with --timeout"),
+        ("60 doctor --timeout 20", "Try again with --timeout"),
     ],
 )
 @pytest.mark.long
