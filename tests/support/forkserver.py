@@ -18,8 +18,9 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
@@ -27,6 +28,8 @@ PR_SET_CHILD_SUBREAPER = 36
 MESSAGE_BYTES = 200_000
 READ_AT_START = ("PYTHON", "LC_", "LANG")
 """Variables that only a new Python obeys. Each choice of their values has a forker."""
+
+PRELOADED = ("palserver.cli", "palserver.process", "encodings.idna", "platformdirs", "uvloop")
 
 _lock = threading.Lock()
 
@@ -98,11 +101,20 @@ def _start_forker(variables):
     return ours
 
 
+def _preload():
+    """Import the modules and compile the templates that each fork would otherwise load again."""
+    from palserver.console.page_request import _TEMPLATES
+
+    for name in PRELOADED:
+        with suppress(ImportError):  # uvloop is optional
+            import_module(name)
+    for name in _TEMPLATES.list_templates(["html"]):
+        _TEMPLATES.get_template(name)
+
+
 def _fork_on_request():
     """Serve the channel. Only a fork returns: with its request and its standard streams."""
-    import palserver.cli
-    import palserver.process  # noqa: F401
-
+    _preload()
     gc.freeze()  # or each fork would copy these objects in its first collection
     with socket.socket(fileno=os.dup(0)) as channel:
         while True:
