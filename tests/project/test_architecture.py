@@ -10,6 +10,7 @@ gives its reasons.
 from __future__ import annotations
 
 import ast
+import gc
 import json
 import re
 import subprocess
@@ -183,7 +184,13 @@ class Import:
 @cache
 def modules(package: str) -> tuple[Module, ...]:
     """Return all modules of ``package``."""
-    return tuple(_read(path) for path in sorted((ROOT / package).rglob("*.py")))
+    # The trees stay in memory, and scanning them for garbage takes longer than parsing them.
+    gc.disable()
+    try:
+        return tuple(_read(path) for path in sorted((ROOT / package).rglob("*.py")))
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _read(path: Path) -> Module:
@@ -259,7 +266,9 @@ def _name(node: ast.AST | None) -> str:
 
 
 def _dotted(node: ast.AST) -> str:
-    return ast.unparse(node) if isinstance(node, ast.Name | ast.Attribute) else ""
+    if isinstance(node, ast.Attribute):
+        return f"{_dotted(node.value) or ast.unparse(node.value)}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else ""
 
 
 def _check_none(offences: list[str], rule: str) -> None:
