@@ -11,6 +11,7 @@ import ssl
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
+from functools import lru_cache
 from random import Random
 from urllib.parse import urlsplit
 
@@ -187,6 +188,22 @@ class _Socket(socket.socket):
         return self.peer
 
 
+@lru_cache(maxsize=16)
+def _handshake(client_context, hostname, authority):
+    """Run a TLS handshake in memory. Only a success is cached; a failure raises each time."""
+    inward, outward = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = client_context.wrap_bio(inward, outward, server_hostname=hostname)
+    with suppress(ssl.SSLWantReadError):
+        client.do_handshake()
+    if authority is None:
+        inward.write(format_response(400, "text/plain", b""))
+    else:
+        server = get_server_context(authority).wrap_bio(outward, inward, server_side=True)
+        with suppress(ssl.SSLWantReadError):
+            server.do_handshake()
+    client.do_handshake()
+
+
 class Stream(httpcore.NetworkStream):
     """A connection. ``addresses`` has its peer, and then the end of its tunnel if it has one."""
 
@@ -221,17 +238,7 @@ class Stream(httpcore.NetworkStream):
         if occupant == "silent" or self._site.get_trouble():
             raise Silence
         authority = occupant.authority if isinstance(occupant, Machine) else self._site.authority
-        inward, outward = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client = ssl_context.wrap_bio(inward, outward, server_hostname=server_hostname)
-        with suppress(ssl.SSLWantReadError):
-            client.do_handshake()
-        if authority is None:
-            inward.write(format_response(400, "text/plain", b""))
-        else:
-            server = get_server_context(authority).wrap_bio(outward, inward, server_side=True)
-            with suppress(ssl.SSLWantReadError):
-                server.do_handshake()
-        client.do_handshake()
+        _handshake(ssl_context, server_hostname, authority)
         self._has_tls = True
         return self
 

@@ -5,16 +5,25 @@ keeps one master among the servers that have a partner. tests/system/etcd has th
 real processes.
 """
 
+from functools import cache
 from itertools import permutations
 
 import pytest
 
+from palserver.site import former_servers
 from palserver.site.former_servers import LINGER_S, Hold, Status
 from palserver.site.server_memory import Line, ServerMemory
 from palserver.triad.lone_servers import LoneServers
 
 SETTLE_S = int(LINGER_S) + 8
 STEP_S = 3
+
+
+@pytest.fixture(autouse=True)
+def _cache_name_comparisons(monkeypatch):
+    """The same five names are compared hundreds of thousands of times."""
+    is_among = cache(former_servers.is_among)
+    monkeypatch.setattr(former_servers, "is_among", lambda name, names: is_among(name, (*names,)))
 
 
 class Machine:
@@ -33,13 +42,17 @@ class World:
     def __init__(self, first):
         self.machines = {name: Machine(name) for name in "abcde"}
         self.now, self.elected, self.is_cut = 0.0, None, False
+        self._update_membership()
         for name in first:
             self.restart(name, first)
 
-    @property
-    def running(self):
-        """The machines whose server runs."""
-        return [each for each in self.machines.values() if each.hold]
+    def _update_membership(self):
+        """Record which servers run, and their peers. Only a start or a stop changes them."""
+        self.running = [each for each in self.machines.values() if each.hold]
+        self._peers = {}
+        for machine in self.machines.values():
+            named = [e for e in self.running if e is not machine and e.name in machine.license]
+            self._peers[machine] = [each for each in named if machine.name in each.license]
 
     def restart(self, name, word):
         """Install a license, and start. It must not begin beside a master that it can know of."""
@@ -50,6 +63,7 @@ class World:
         machine.memory = machine.memory.with_lines([Line(e, e) for e in own_first], self.now)
         machine.named.update(machine.license)
         machine.hold, machine.lone = Hold(machine.memory, self.now), LoneServers()
+        self._update_membership()
         named = set(machine.named)
         self.look(machine)
         if len(word) == 1 and machine.is_free and not self.is_cut:
@@ -59,6 +73,7 @@ class World:
         """Stop a server."""
         machine = self.machines[name]
         machine.hold, machine.is_free = None, False
+        self._update_membership()
         self.elect()
 
     def copy(self, source, target):
@@ -73,8 +88,7 @@ class World:
 
     def peers(self, machine):
         """Return the running servers with which it has a quorum."""
-        named = [each for each in self.running if each.name in machine.license]
-        return [each for each in named if each is not machine and machine.name in each.license]
+        return self._peers[machine]
 
     def elect(self):
         """Keep the triad's master, or elect one that does not hold back.

@@ -5,8 +5,8 @@ Only threads, sockets and clocks are replaced. Files, their locks and signatures
 
 import importlib
 import pkgutil
-import sys
 from dataclasses import dataclass, replace
+from functools import cache
 from math import inf
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,6 +24,7 @@ from palclient.runtime import file_call, process_exit, renewal_thread, threads
 from palclient.runtime.flow_run import FlowRun
 from palserver.web.protocol import encoded
 from palserver.wire import codec
+from tests.support.virtual.license_cache import cache_license_checks
 from tests.support.virtual.site import Site
 
 SERVERNAME = "27000@127.0.0.1"
@@ -177,9 +178,8 @@ class Office:
         return site
 
     def _replace_system(self, patch, rng):
-        for each in pkgutil.walk_packages(palclient.client.__path__, "palclient.client."):
-            # A module that is imported later would keep the replacements after the test.
-            importlib.import_module(each.name)
+        modules = _import_client_modules()
+        cache_license_checks(patch)
         swaps = {
             clock.monotonic: lambda: self.now,
             wall_clock.read_clock: lambda: self.wall_s,
@@ -189,10 +189,9 @@ class Office:
             route.draw_random: rng.random,
         }
         by_id = {id(real): virtual for real, virtual in swaps.items()}
-        modules = [each for name, each in sys.modules.items() if "palclient.client." in name]
         for module in (*modules, folders, file_call, renewal_thread):
             for name, value in tuple(vars(module).items()):
-                if id(value) in by_id and module.__name__.startswith("palclient"):
+                if id(value) in by_id:
                     patch(module, name, by_id[id(value)])
         try_lock = borrowed_files.try_lock
 
@@ -349,6 +348,13 @@ class Office:
         reply = site.run(answer())
         if is_heard:
             exchange.answer(self.now + LATENCY_S, reply)
+
+
+@cache
+def _import_client_modules():
+    """Import them all: one that is imported later would keep the replacements after the test."""
+    found = pkgutil.walk_packages(palclient.client.__path__, "palclient.client.")
+    return [importlib.import_module(each.name) for each in found]
 
 
 def _get_due(task):

@@ -52,7 +52,9 @@ class Site:
 
     def run(self, coroutine):
         """Run a coroutine with the virtual clock."""
-        return self._runner.run(coroutine, context=self._context)
+        # `Runner.run` swaps the SIGINT handler on each call, which costs as much as a tick.
+        loop = self._runner.get_loop()
+        return loop.run_until_complete(loop.create_task(coroutine, context=self._context))
 
     def write_license(self, *lines):
         """Write INCREMENT lines of F, each given from its version on: ``1.0 permanent 5``."""

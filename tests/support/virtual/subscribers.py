@@ -14,6 +14,7 @@ from palclient.client import wall_clock
 from palclient.dialog import background, desktop, reminder, settings_watch
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.keys import functions, keyring, renewer
+from tests.support.virtual.license_cache import cache_license_checks
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 START = datetime(2031, 3, 3, 9, tzinfo=UTC).timestamp()
@@ -150,6 +151,7 @@ class Computer:
         # A stall of the machine is no sleep.
         monkeypatch.setattr(renewer, "WAKING_S", 3600.0)
         monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened.append(link))
+        cache_license_checks(monkeypatch.setattr)
         self.product = self.make_product()
 
     def make_product(self, **members):
