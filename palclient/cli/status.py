@@ -195,11 +195,7 @@ def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
             (
                 hide_secrets(str(node.endpoint)),
                 node.role.value if node.role else "?",
-                f"{node.state}: {hide_secrets(node.detail)}"
-                if node.detail
-                else f"{node.state} (term {node.term})"
-                if node.term
-                else node.state,
+                _format_state(node),
             )
             for node in triad.nodes
         ],
@@ -208,6 +204,14 @@ def _print_status(triad: TriadStatus, *, is_saved: bool) -> None:
     )
     if triad.master is None:
         print_result(_explain_no_master(triad, is_saved=is_saved))
+
+
+def _format_state(node: NodeStatus) -> str:
+    # A single server needs no quorum, but the protocol has no other state for its wait.
+    state = "waiting" if node.state == "no_quorum" and len(node.triad) == 1 else node.state
+    if node.detail:
+        return f"{state}: {hide_secrets(node.detail)}"
+    return f"{state} (term {node.term})" if node.term else state
 
 
 def _explain_no_master(triad: TriadStatus, *, is_saved: bool) -> str:

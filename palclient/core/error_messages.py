@@ -92,6 +92,7 @@ OVERLOADED = (
     "Try again later, and check the load of that server.",
 )
 NOT_GRANTING = "No license server can grant seats at the moment"
+TRY_AGAIN = "Try again shortly. If this continues, run palclient doctor."
 FIX_CAUSE = "Fix the cause that the server reports above; its log has the details."
 
 # For each outcome that makes a server unusable: the error's message, and the advice.
@@ -335,6 +336,10 @@ def _explain_silent_master(ended: Unanswered) -> tuple[str, str]:
         return OVERLOADED
     if ended.answered == ended.servers and _has_cause(ended):
         return NOT_GRANTING, FIX_CAUSE
+    # Standbys still name a restarted master while it refuses requests itself.
+    latest = {probe.endpoint: probe for probe in ended.probes}
+    if sum(probe.answered for probe in latest.values()) == len(ROLES):
+        return NOT_GRANTING, TRY_AGAIN
     return (
         "A license server is serving, but this computer got no answer from it",
         "Check the network and the firewall between this computer and that server.",
@@ -352,7 +357,7 @@ def _explain_refusals(ended: Unanswered) -> tuple[str, str]:
         return "The license server is overloaded", OVERLOADED[1]
     # Only a server of a triad lacks a quorum without naming a cause.
     if 2 * ended.answered > ended.servers and "no-quorum" not in outcomes:
-        return NOT_GRANTING, "Try again shortly. If this continues, run palclient doctor."
+        return NOT_GRANTING, TRY_AGAIN
     return (
         "License servers answered, but none may serve: no quorum",
         (

@@ -183,6 +183,7 @@ class Administration:
         files = plan.restart
         settings = plan.restart.settings
         notes += await self._foresee(plan)
+        notes += [alert for alert in self._node.store.view().alerts if alert.kind == "store"]
         with fitting_errors(settings):
             notes += await asyncio.to_thread(
                 check_next_place, files.server, settings.listen, self._port

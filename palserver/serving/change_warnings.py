@@ -9,7 +9,7 @@ from palserver.serving.node import Node
 from palserver.site.changes import Served, count_held
 from palserver.site.former_servers import Others
 from palserver.site.judgment import Use, judge_change
-from palserver.site.served_memory import Earlier, ServedMemory
+from palserver.site.served_memory import CONFIRM, Earlier, ServedMemory
 
 log = logging.getLogger("palserver")
 
@@ -53,6 +53,9 @@ class ChangeWarnings:
         alerts = self._memory.alerts(
             self._before_start, served, node.settings, self._node.agreed_s()
         )
+        if node.hold_cause:
+            # A forced reread would also end the wait, and seats would be granted twice.
+            alerts = [replace(e, text=e.text.removesuffix(f" {CONFIRM}")) for e in alerts]
         node.notices["change"] = alerts
         return has_new_rules
 

@@ -508,3 +508,19 @@ def test_only_features_that_have_not_ended_count():
     metrics = f'# TYPE {name} gauge\n{name}{{feature="F"}} +Inf\n{name}{{feature="G"}} 5.0\n'
     assert status_request.read_valid_features(metrics, 5.0) == {"F"}
     assert status_request.read_valid_features("", 5.0) is None
+
+
+def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monkeypatch):
+    with Site(tmp_path, "1.0 permanent 3") as site:
+        cluster = site.start().node.about()["cluster"]
+        site.stop()
+        partners = Partners(site)
+        partners.answers = [status(OWN, [OWN], master=OWN, cluster=cluster)]
+        monkeypatch.setattr(status_request, "ask_servers", partners.ask)
+        site.license.write_text(site.license.read_text().replace("27000", "27001"))
+        assert site.start().take("a") == "no-quorum"
+        (warning,) = site.warnings("files")
+        assert ("is a new name" in warning, "--force" in warning) == (True, False)
+        partners.answer()
+        site.run(site.admin.refresh_warnings())
+        assert "--force" in site.warnings("files")[0]

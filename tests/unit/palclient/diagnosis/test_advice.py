@@ -5,13 +5,20 @@ from datetime import UTC, datetime
 import pytest
 
 from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
-from palclient.cli.status import _explain_no_master
+from palclient.cli.status import _explain_no_master, _print_status
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.facts import Facts
 from palclient.models import TriadStatus
 from palserver.model.parking import MasterHint
 from palserver.serving.master import READ_ONLY
-from tests.support.virtual.scripted_triad import SERVERS, Part, ScriptedTriad, down, overloaded
+from tests.support.virtual.scripted_triad import (
+    SERVERS,
+    Part,
+    ScriptedTriad,
+    down,
+    overloaded,
+    standby,
+)
 
 SINGLE = "27000@lic1"
 CAUSE = "This server waits for a former server."
@@ -71,3 +78,23 @@ def test_a_full_disk_is_not_blamed_on_load():
     error = fail(SINGLE, Part(term=7, refusal=READ_ONLY.body, holds=False), CheckoutTimeout)
     assert "Free space" in diagnose(seat_error=error)["overloaded"]
     assert "load" in diagnose(seat_error=fail(SINGLE, overloaded(7, 1.0)))["overloaded"]
+
+
+@pytest.mark.parametrize("size, shown", [(1, "waiting"), (3, "no_quorum")])
+def test_the_status_table_shows_a_single_server_as_waiting(size, shown, capsys):
+    (endpoint,) = find_servername(servers=SINGLE).servername.endpoints
+    node = NodeStatus(endpoint=endpoint, state="no_quorum", triad=tuple(SERVERS.split(",")[:size]))
+    _print_status(TriadStatus(nodes=(node,), master=None), is_saved=False)
+    assert capsys.readouterr().out.splitlines()[0].endswith(shown)
+
+
+@pytest.mark.parametrize(
+    "primary, advice",
+    [(refusing(quorum=False), "Try again shortly"), (down(), "Check the network")],
+)
+def test_the_network_is_not_blamed_if_the_restarting_master_responds(primary, advice):
+    triad = ScriptedTriad()
+    triad.parts = [primary, *(standby("primary", 7, holds=False) for _ in range(2))]
+    with pytest.raises(CheckoutTimeout) as caught:
+        triad.checkout(timeout_s=2)
+    assert caught.value.advice.startswith(advice)
