@@ -29,7 +29,9 @@ def texts_in_code(code):
 @cache
 def texts_in(source, package):
     """Return the string constants of a package, in whichever module they are."""
-    paths = (source.folder / package).rglob("*.py")
+    paths = [*(source.folder / package).rglob("*.py")]
+    if package == "fakeserver":  # its fixtures, since 0.7.0
+        paths += source.folder.glob("palclient/pytest_plugin.py")
     return set().union(*(texts_in_code(path.read_bytes()) for path in paths))
 
 
