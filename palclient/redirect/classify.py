@@ -75,7 +75,7 @@ def is_license_file(name: str, document: IniDocument, entries: Sequence[IniEntry
 def explain_unrelated(name: str, document: IniDocument, entries: Sequence[IniEntry]) -> str:
     """Return the evidence that the file belongs to another program, or an empty string.
 
-    Call it only if `is_license_file` is false. Without ``entries``, the question is whether
+    `is_license_file` takes precedence. Without ``entries``, the question is whether
     ``--add`` should leave the file alone.
     """
     if not entries and name.lower() == "desktop.ini":
@@ -95,6 +95,19 @@ def explain_unrelated(name: str, document: IniDocument, entries: Sequence[IniEnt
     if sections and all(_is_service_section(*section) for section in sections.items()):
         return "the file only configures database or mail servers"
     return ""
+
+
+def find_doubtful_entry(
+    name: str, document: IniDocument, entries: Sequence[IniEntry]
+) -> IniEntry | None:
+    """Return an entry that may be a database or mail setting, although its file is to be changed.
+
+    Examples are [LicenseDB] in odbc.ini, and a [Database] on the same host as the [License].
+    """
+    if len(entries) == 1 and not _UNRELATED_FILE.fullmatch(name):
+        return None
+    plain = (entry for entry in entries if not _LICENSE_VALUE.search(entry.value))
+    return next((entry for entry in plain if explain_unrelated(name, document, [entry])), None)
 
 
 def _mentions_license(name: str) -> bool:

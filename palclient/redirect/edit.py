@@ -15,7 +15,7 @@ from palclient.errors import ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning, explain_missing, read_ini
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.redirect.classify import explain_unrelated, is_license_file
+from palclient.redirect.classify import explain_unrelated, find_doubtful_entry, is_license_file
 from palclient.redirect.diff import format_diff
 from palclient.redirect.hosts import names_host
 from palclient.redirect.results import (
@@ -144,22 +144,26 @@ def _plan_searched(
     """Plan as `_plan` does, but skip another program's file, and warn if the owner is unknown."""
     name = os.path.basename(path)
     entries = _list_editable(everywhere)
-    if (
-        (not entries and request.add is None)
-        or is_license_file(name, document, entries)
-        or any(request.selects(entry.value) for entry in entries)
-    ):
+    if not entries and request.add is None:
         return _plan(path, target, document, everywhere, request)
-    if evidence := explain_unrelated(name, document, entries):
+    advice = "If this section configures a database or mail server, restore its value."
+    if any(request.selects(entry.value) for entry in entries):
+        doubtful = find_doubtful_entry(name, document, entries) if len(entries) > 1 else None
+    elif is_license_file(name, document, entries):
+        doubtful = find_doubtful_entry(name, document, entries)
+    elif evidence := explain_unrelated(name, document, entries):
         return _skip_unrelated(path, entries, evidence)
+    else:
+        doubtful = next(iter(entries), None)
+        advice = (
+            "If this file belongs to another program, select the clients with --from or"
+            " --from-host."
+        )
     found = _plan(path, target, document, everywhere, request)
-    if not entries or isinstance(found, FileOutcome):
+    if doubtful is None or isinstance(found, FileOutcome):
         return found
-    message = (
-        f"The old value '{clip(found.old)}' may not be a license server. If this file belongs to"
-        " another program, select the clients with --from or --from-host."
-    )
-    advisory = Advisory(line=found.line, column=entries[0].column, message=message)
+    message = f"The old value '{clip(found.old)}' may not be a license server. {advice}"
+    advisory = Advisory(line=doubtful.line, column=doubtful.column, message=message)
     return replace(found, warnings=intern((*found.warnings, advisory)))
 
 

@@ -111,6 +111,20 @@ def test_a_selected_file_is_changed_without_a_warning(redirect, words):
     assert "1 file: 1 changed" in out
 
 
+@pytest.mark.parametrize("words", [[], ["--from-host", "srv1"]])
+def test_a_database_on_the_license_host_is_not_changed_silently(redirect, words):
+    both = "[License]\nServerName=srv1\n[{}]\nServerName=srv1\n"
+    write({"erp.ini": both.format("Database"), "cam.ini": both.format("Network")})
+    _, out, _ = redirect("pc", *words)
+    assert "erp.ini, line 4: The old value 'srv1'" in out
+    assert out.count("warning:") == 1
+
+
+def test_a_data_source_named_after_licenses_is_not_changed_silently(redirect):
+    write({"odbc.ini": ODBC.replace("Sales", "LicenseDB")})
+    assert "odbc.ini, line 2: The old value 'db1.example'" in redirect("pc")[1]
+
+
 def test_the_summary_precedes_the_counts_on_standard_output(redirect):
     write({"odbc.ini": ODBC, "Cam.ini": UNKNOWN["Cam.ini"], "short.ini": CLIENTS["short.ini"]})
     code, out, err = redirect("pc")
