@@ -21,6 +21,7 @@ from palclient.core.reports import fetch_usage_page
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.platforms.clock import monotonic
+from palclient.runtime.reentry import hand_off, is_reentrant
 from palclient.runtime.threads import run
 from palclient.transport import AnyTransport
 
@@ -185,8 +186,18 @@ class Client(BaseClient["BlockingTransport | BlockingClient"]):
 
         Calls in progress on other threads, such as ``checkout``, raise ClientClosed within 50 ms.
         All later calls also raise ClientClosed.
+
+        Safe in finalizers and signal handlers. If one has interrupted palclient itself, the call
+        blocks for at most 0.5 s and continues in the background.
         """
         timeout_s = check_timeout(timeout)
+        if is_reentrant():
+            self._shared.slot.is_closed = True
+            hand_off(partial(self._close, timeout_s), timeout_s)
+        else:
+            self._close(timeout_s)
+
+    def _close(self, timeout_s: float) -> None:
         session, until = self._shared.close(), monotonic() + timeout_s
         if session is not None:
             run(session.close_flow(timeout_s, is_followed=True), session.transport)

@@ -5,12 +5,13 @@ import gc
 import signal
 import sys
 import threading
+from contextlib import suppress
 from itertools import count
 
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import Acquired, AsyncClient, Client, LeaseState, Returned, checkout
+from palclient import Acquired, AsyncClient, Client, ClientClosed, LeaseState, Returned, checkout
 from tests.support.processes import LIMIT_S, Child, wait_until
 
 pytestmark = pytest.mark.long
@@ -175,6 +176,44 @@ def test_a_signal_handler_in_wait_lost_waits_unless_a_lock_is_held(
     lease = client.checkout("Y")
     assert interrupt(function, lease.checkin, lambda: lease.wait_lost(LIMIT_S))
     assert has_waited(returns, lease.id) is waits
+
+
+@pytest.mark.parametrize("line", range(6))
+def test_close_can_interrupt_a_request_of_the_same_client(client, servers, monkeypatch, line):
+    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.05)
+    monkeypatch.setattr("palclient.client.session.CHECKIN_S", LIMIT_S)
+    other = Client(servers, timeout=LIMIT_S)
+    lease = other.checkout("X")
+    lines = count()
+    closed = []
+
+    def close(frame, event, _argument):
+        if event == "line" and next(lines) == line:
+            other.close(timeout=LIMIT_S)
+            closed.append(other.is_closed)
+        return close if frame.f_code.co_qualname == "Lane.submit" else None
+
+    previous = sys.gettrace()
+    sys.settrace(close)
+    try:
+        with suppress(ClientClosed):
+            other.usage()
+    finally:
+        sys.settrace(previous)
+    assert closed == [True]
+    wait_until(lambda: not (lease.valid or client.usage()[0].in_use), "the seat is free")
+
+
+def test_close_in_a_signal_handler_releases_the_seats_before_it_returns(client, monkeypatch):
+    monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", LIMIT_S)
+    lease = client.checkout("Y")
+
+    def close():
+        client.close(timeout=LIMIT_S)
+        sys.exit(lease.state.name)
+
+    with pytest.raises(SystemExit, match="RETURNED"):
+        interrupt("Client.usage", close, client.usage)
 
 
 def test_a_reentrant_checkin_of_a_local_license_is_reported(client, local_license):
