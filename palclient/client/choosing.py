@@ -15,6 +15,7 @@ from palclient.client.arguments import CheckoutArguments, make_closed_error, new
 from palclient.client.following import FollowingCall
 from palclient.client.origin import Origin
 from palclient.client.session import Session
+from palclient.client.settings import LEAST_CHECK_S, UNTIMED_CHECK_S
 from palclient.core.checkout import CheckoutProgress, CheckoutResult, WaitLimits, checkout
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseOrigin, LeaseRecord
@@ -32,6 +33,7 @@ from palclient.errors import LocalLicenseRefused, PalError, SeatsTaken
 from palclient.events import Listener, Waiting
 from palclient.folders import has_borrowed_files
 from palclient.platforms.clock import monotonic
+from palclient.runtime.file_call import probe_file
 from palclient.values import replace
 
 if TYPE_CHECKING:
@@ -106,20 +108,14 @@ class Choice:
         """Get seats for the lease from the servers; return None, or the error if they give none."""
         raise NotImplementedError
 
-    def try_without_request(self) -> Source | None:
-        """Try the lease's sources in their order, but stop before one that needs a server.
-
-        Returns the local license, loan or trial that gave the lease seats, as a `Source`. If it is
-        the servers' turn, returns ``Source.SERVER`` or ``Source.QUEUE``, and the caller must ask
-        the servers. Returns None if every source has failed.
-        """
+    def try_without_request(self) -> None:
+        """Try the lease's sources in their order, but stop before one that needs a server."""
         while source := choose_source(self.allowed, self.tried, self.answer):
             self.tried.add(source)
             if source in {Source.SERVER, Source.QUEUE}:
                 break
             if self.use_loan() if source is Source.LOAN else self._try_local(source):
                 break
-        return source
 
     def take_any(self, limits: WaitLimits) -> Flow[None]:
         """Try the lease's sources (local license, servers, loan, trial) until one gives seats.
@@ -127,8 +123,21 @@ class Choice:
         If all fail, this raises the servers' error, with the reasons of the other sources added to
         its text.
         """
+        began = monotonic()
+        timeout_s = limits.timeout_s or UNTIMED_CHECK_S
         try:
-            while (source := self.try_without_request()) in {Source.SERVER, Source.QUEUE}:
+            while source := choose_source(self.allowed, self.tried, self.answer):
+                self.tried.add(source)
+                if source is Source.LOAN:
+                    if self.use_loan():
+                        return
+                    continue
+                if source in {Source.FILE, Source.TRIAL}:
+                    if not (yield from self._responds(source, began + timeout_s - monotonic())):
+                        limits = replace(limits, timeout_s=limits.timeout_s / 2)
+                    elif self._try_local(source):
+                        return
+                    continue
                 waits = source is Source.QUEUE or not limits.wait_s
                 self.error = yield from self.use_servers(
                     limits if waits else replace(limits, wait_s=0.0)
@@ -139,11 +148,25 @@ class Choice:
                 # Another program may have released a loan meanwhile.
                 self.tried.discard(Source.LOAN)
                 self.loan_problems.clear()
-            if source is None:
-                raise self._explain()
+            raise self._explain()
         finally:
             # Their tracebacks refer to this object, and such a cycle would keep a dropped lease.
             self.error, self.refusals = None, {}
+
+    def _responds(self, source: Source, left_s: float) -> Flow[bool]:
+        """Return whether the file of a local source responds in time; if not, record a refusal."""
+        from palclient.client.local.license import explain_hung_file
+
+        sources = self.origin.sources
+        path = sources.license_file if source is Source.FILE else sources.trial_file
+        assert path is not None
+        if source is Source.FILE and self.origin.session.has_servers:
+            left_s /= 2  # the other half is for the servers
+        if (yield from probe_file(path, max(LEAST_CHECK_S, left_s))):
+            return True
+        self.refusals[source] = explain_hung_file(path, self.request.feature)
+        self.tried.add(Source.TRIAL)  # the trial reads both files
+        return False
 
     def _explain(self) -> PalError:
         error, refusals = self.error, self.refusals

@@ -5,6 +5,9 @@ from __future__ import annotations
 import _thread
 import os
 from collections.abc import Callable, Hashable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 
 from palclient.core.checkout import sleep
 from palclient.core.flow import Flow
@@ -13,6 +16,8 @@ from palclient.platforms.locks import get_unpatched, start_thread
 
 # The first and the longest pause of a flow that waits for another thread.
 FIRST_POLL_S, POLL_S = 0.0005, 0.01
+# How long `probe_file` blocks for a file, which spares a local disk the polling.
+PROBE_BLOCK_S = 0.005
 
 _running: dict[Hashable, FileCall] = {}
 
@@ -91,3 +96,19 @@ def poll_flow(is_done: Callable[[], bool], get_deadline: Callable[[], float]) ->
         now = yield from sleep(now, min(until, now + pause_s))
         pause_s = min(2 * pause_s, POLL_S)
     return True
+
+
+def probe_file(path: str, timeout_s: float) -> Flow[bool]:
+    """Return whether ``path`` responds within ``timeout_s``. A missing file does respond."""
+    # Callers share a pending probe, so that many of them do not time out by taking turns.
+    probe = FileCall(("probe", path), partial(_probe, path))._try_start()  # noqa: SLF001
+    deadline = monotonic() + timeout_s
+    block_until = probe.busy_since + PROBE_BLOCK_S
+    return poll_flow(lambda: probe._join(block_until - monotonic()), lambda: deadline)  # noqa: SLF001
+
+
+def _probe(path: str) -> None:
+    with suppress(OSError, ValueError):
+        if Path(path).is_file():  # reading from a pipe would consume its data
+            with open(path, "rb") as file:
+                file.read(1)

@@ -506,6 +506,18 @@ def _refusal(path: str, feature: str, cause: str, why: str, hint: str = "") -> L
     return refusal
 
 
+def explain_hung_file(path: str, feature: str) -> LocalLicenseRefused:
+    """Return the error for a license or trial file that does not respond. Reads no file."""
+    message = f"{feature}: reading {path} timed out. Check the connection to its network share."
+    refusal = LocalLicenseRefused(
+        message, feature=feature, reason="unreadable", code=_CODES["unreadable"]
+    )
+    refusal._told = translate(  # noqa: SLF001 - not for applications
+        "The license file does not respond. Check your network connection, and try again."
+    )
+    return refusal
+
+
 def _start_of(day: date) -> float:
     return datetime.combine(day, time(), UTC).timestamp()
 

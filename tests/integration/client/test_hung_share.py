@@ -14,7 +14,7 @@ import pytest
 import palclient
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, ClientClosed, ConfigError, TriadUnavailable
-from palclient.client import settings, shared_seat
+from palclient.client import choosing, settings, shared_seat
 from palclient.runtime import file_call
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.user_settings import environ, write  # noqa: F401 - a fixture
@@ -192,3 +192,31 @@ def test_an_error_does_not_wait_for_the_site_file(share, tmp_path):
     with pytest.raises(TriadUnavailable):
         call(AsyncClient().checkout, "F", timeout=0)
     wait_until(lambda: share.blocked, "the site's file is read")
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+@pytest.mark.parametrize("file", ["license_file", "trial_file"])
+def test_a_hung_license_times_out_and_works_later(share, local_license, monkeypatch, kind, file):
+    local_license.write_trial("CAM", days=14)
+    path = local_license.path.rename(share.ini.with_name("cam.lic"))
+    client = kind(ini="missing.ini", publisher_keys=local_license.publisher_keys, **{file: path})
+    monkeypatch.setattr(settings, "LEAST_CHECK_S", LIMIT_S)
+    monkeypatch.setattr(choosing, "LEAST_CHECK_S", SHORT_S)
+    lease = call(client.checkout, "CAM")
+    share.hang()
+    for function in (partial(client.checkout, "CAM"), lease.refresh):
+        with pytest.raises(ConfigError, match=r"reading .*\.lic timed out"):
+            call(function, timeout=SHORT_S)
+    wait_until(lambda: share.blocked, "the read has begun")
+    assert (lease.valid, len(share.blocked)) == (True, 1)
+    share.release()
+    call(lease.refresh)
+    call(lease.checkin)
+
+
+def test_a_hung_trial_does_not_delay_the_license(share, local_license):
+    local_license.write("CAM")
+    share.hang()
+    arguments = local_license.arguments | {"trial_file": share.ini, "ini": "missing.ini"}
+    with palclient.checkout("CAM", **arguments) as lease:
+        assert (lease.is_local, share.blocked) == (True, [])
