@@ -115,7 +115,7 @@ def test_the_shipped_trial_comes_after_the_pool(local_license, site, nobody):
         with pytest.raises(SeatsTaken, match="place 1") as caught:
             checkout("CAM", wait=0.2, **arguments)
         assert "trial" not in str(caught.value)
-        with pytest.raises(palclient.CheckoutDenied, match="never gets"):
+        with pytest.raises(palclient.CheckoutDenied, match="fewer seats"):
             checkout("CAM", count=5, **arguments)
         with checkout("CAM", version="2.0", **arguments) as newer:
             assert newer.is_trial
