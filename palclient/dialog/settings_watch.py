@@ -171,6 +171,11 @@ class SettingsWatch:
     def _fail(self, error: PalError) -> None:
         assert self._snapshot is not None
         self._retry_at = NEVER
+        has_no_server = isinstance(error, ConfigError) and error.reason == "no-server"
+        is_same_page = has_no_server and self._navigation.state is State.NO_LICENSE
+        # Entering an add-on's key changes the license file, and the message about it must stay.
+        if is_same_page and self._navigation.problem:
+            return
         if not self._is_page_in_use():
             self._acquirer.replace_error(error)
             return

@@ -40,6 +40,7 @@ def test_the_license_window_installs_and_names_an_add_on(computer, renews):
 def test_an_add_on_entered_first_is_kept_and_the_main_key_is_asked_for(computer):
     program = computer.start()
     program.press(Action.ACTIVATE, "KEY-RENDER")
+    computer.wait(DAY / 2, step=DAY / 4)  # the dialog notices the changed license file
     assert "RENDER is installed. This key has no license for Sketch" in program.page.problem
     assert program.page.default is Action.ACTIVATE
     program.press(Action.ACTIVATE, "KEY-F")
