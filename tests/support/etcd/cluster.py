@@ -23,8 +23,10 @@ ETCD = shutil.which(os.environ.get("ETCD", "etcd"), path=PATH)
 WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
 
 # Each worker of pytest has ports of its own, or it could take that of another's stopped server.
-_SHARE = 15_000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-_FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+# TEST_PORTS does the same for pytest runs that overlap.
+_LOWEST, _END = map(int, os.environ.get("TEST_PORTS", "10000-25000").split("-"))
+_SHARE = (_END - _LOWEST) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+_FIRST = _LOWEST + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _ports = count(_FIRST + random.SystemRandom().randrange(_SHARE // 2))
 
 
