@@ -71,9 +71,20 @@ def _own_state(
     """Give a test and its child processes an empty state folder, unless it has one of its own."""
     with pytest.MonkeyPatch.context() as patch:
         if _locate_state() == vars(request.config)["fakeserver_state"]:
-            patch.setenv(STATE_VARIABLE, str(tmp_path_factory.mktemp("state")))
+            folder = str(tmp_path_factory.mktemp("state"))
+            restore = partial(_restore_state, folder, os.environ.get(STATE_VARIABLE))
+            vars(request.node)["fakeserver_restore"] = restore
+            patch.setenv(STATE_VARIABLE, folder)
         yield
         _release_unused_seats()
+
+
+def _restore_state(folder: str, original: str | None) -> None:
+    """Restore the variable again: a test's ``monkeypatch`` can put ``folder`` back at teardown."""
+    if os.environ.get(STATE_VARIABLE) == folder:
+        del os.environ[STATE_VARIABLE]
+        if original is not None:
+            os.environ[STATE_VARIABLE] = original
 
 
 def _release_unused_seats() -> None:
@@ -199,3 +210,5 @@ def pytest_runtest_makereport(
                 report.sections.append(("Stall", advice))
     if call.when == "teardown":
         vars(item).pop("fakeserver_watchers", None)
+        if restore := vars(item).pop("fakeserver_restore", None):
+            restore()

@@ -1,0 +1,36 @@
+"""The plugin's state directory does not outlive the test that it was made for."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.processes import LIMIT_S, clean_environment, own_temporary_folder
+
+SUITE = """
+import os
+from palclient.pytest_plugin import STATE_VARIABLE
+
+ORIGINAL = os.environ.get(STATE_VARIABLE)
+
+def test_moves_the_state(monkeypatch, local_license):
+    monkeypatch.setenv(STATE_VARIABLE, "elsewhere")
+
+def test_next():
+    assert os.environ.get(STATE_VARIABLE) == ORIGINAL
+"""
+
+
+@pytest.mark.real
+def test_the_variable_is_restored_after_a_test_that_patches_it(tmp_path):
+    (tmp_path / "test_suite.py").write_text(SUITE)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "fakeserver", own_temporary_folder(tmp_path)],
+        cwd=tmp_path,
+        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        check=False,
+    )
+    assert "2 passed" in done.stdout
