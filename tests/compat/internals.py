@@ -5,7 +5,6 @@ The stored files belong to a computer, a user and a day, which no public argumen
 
 import importlib
 import re
-from datetime import datetime
 from functools import cache
 
 from tests.compat.releases import ROOT
@@ -38,17 +37,6 @@ def replace(monkeypatch, name, function):
 def set_clock(monkeypatch, wall_s):
     """Set the date for loans, trials and local licenses."""
     replace(monkeypatch, "read_clock", lambda: wall_s)
-
-
-def set_publishers_clock(monkeypatch, wall_s):
-    """Set the date on which licenses are issued. A last day before that date is refused."""
-
-    class Fixed(datetime):
-        @classmethod
-        def now(cls, tz=None):
-            return datetime.fromtimestamp(wall_s, tz)
-
-    monkeypatch.setattr("palclient.issuing.datetime", Fixed)
 
 
 def be_borrower(monkeypatch):

@@ -12,10 +12,11 @@ import palclient
 from palclient.dialog.states import Acquisition
 from palclient.issuing import Feature, PublisherKey, issue_license
 from palclient.licensefile import read_license_file
-from tests.compat.internals import set_clock, set_publishers_clock
+from tests.compat.internals import set_clock
 from tests.compat.releases import KEY_RELEASES, STORED, home, released
 from tests.compat.stored_state import be_computer
 from tests.support.processes import wait_until
+from tests.support.publisher_clock import set_publishers_clock
 from tests.support.servers import DAY_S
 from tests.support.systems import needs_linux
 
@@ -39,7 +40,7 @@ class Subscriber:
     def go_to(self, day):
         """Set the user's and the publisher's clock to some days after the files were stored."""
         set_clock(self._monkeypatch, wall_s := self.facts["wall_s"] + day * DAY_S)
-        set_publishers_clock(self._monkeypatch, wall_s)
+        set_publishers_clock(self._monkeypatch.setattr, wall_s)
         self.today = datetime.fromtimestamp(wall_s, UTC).date()
 
     def run_release(self, *deactivated):

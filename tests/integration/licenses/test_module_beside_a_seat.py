@@ -1,6 +1,7 @@
 """A program F on a server's seat, whose user subscribes to the module G."""
 # ruff: noqa: F811 - fixtures
 
+import time
 from datetime import timedelta
 
 import pytest
@@ -19,7 +20,8 @@ pytestmark = pytest.mark.real
 def subscription(computer, server, tmp_path):
     """The module has three more days, and the card has failed."""
     seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
-    set_site(tmp_path, sign(server, computer.local, seats).servername)
+    sign(server, computer.local, seats, ahead_s=computer.now - time.time())
+    set_site(tmp_path, server.servername)
     computer.shop = lambda _: computer.local.issue("G", days=3)
     computer.activate()
     computer.fail(UNPAID)

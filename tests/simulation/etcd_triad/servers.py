@@ -139,7 +139,8 @@ class VirtualServer:
         await node.run()
         for chore in chores:
             chore.cancel()
-        await node.store.close()
+        if hasattr(node.store, "etcd"):  # `_close` closes a single server's store, only once
+            await node.store.close()
         await node.history.flush()
         self.world.after(0.0, partial(self._end, self.loop, "has stopped"))
 

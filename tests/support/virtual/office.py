@@ -20,10 +20,11 @@ from palclient.core.lease_states import Phase
 from palclient.core.protocol import format_id
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms import clock
-from palclient.runtime import file_call, process_exit, renewal_thread, threads
+from palclient.runtime import file_call, process_exit, reentry, renewal_thread, threads
 from palclient.runtime.flow_run import FlowRun
 from palserver.web.protocol import encoded
 from palserver.wire import codec
+from tests.support.publisher_clock import set_publishers_clock
 from tests.support.virtual.license_cache import cache_license_checks
 from tests.support.virtual.site import Site
 
@@ -180,6 +181,7 @@ class Office:
     def _replace_system(self, patch, rng):
         modules = _import_client_modules()
         cache_license_checks(patch)
+        set_publishers_clock(patch)
         swaps = {
             clock.monotonic: lambda: self.now,
             wall_clock.read_clock: lambda: self.wall_s,
@@ -187,6 +189,8 @@ class Office:
             folders.find_state_directory: lambda _: self.running.computer.folder,
             arguments.new_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),
             route.draw_random: rng.random,
+            # Simulated threads share one stack, so their calls would look reentrant.
+            reentry.is_reentrant: lambda: False,
         }
         by_id = {id(real): virtual for real, virtual in swaps.items()}
         for module in (*modules, folders, file_call, renewal_thread):

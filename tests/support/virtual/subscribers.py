@@ -14,6 +14,7 @@ from palclient.client import wall_clock
 from palclient.dialog import background, desktop, reminder, settings_watch
 from palclient.dialog.states import Acquisition, Action, State
 from palclient.keys import functions, keyring, renewer
+from tests.support.publisher_clock import set_publishers_clock
 from tests.support.virtual.license_cache import cache_license_checks
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
@@ -139,6 +140,7 @@ class Computer:
         self.calls, self.reminders, self.programs, self.opened = [], [], [], []
         self._ticks, self._checks = [], deque()
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
+        set_publishers_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_watch, "monotonic", lambda: self.now)
         # Reading the settings at every step would slow the simulated years down.
         monkeypatch.setattr(settings_watch, "READ_S", 6 * HOUR)

@@ -79,6 +79,8 @@ def test_the_zip_trusts_the_authorities_of_the_system_for_etcd(tmp_path, monkeyp
 def test_libuv_gets_its_notices_where_uvloop_is_packed(tmp_path, monkeypatch):
     import uvloop.loop
 
+    # The package cache of a conda Python may belong to another user.
+    monkeypatch.setattr("tools.bundle.licenses._list_conda", lambda: iter(()))
     wheel = metadata.distribution("uvloop")
     monkeypatch.setattr(metadata, "distributions", lambda: [wheel])
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.Distribution.from_name("idna"))
