@@ -104,10 +104,10 @@ def set_site(tmp_path, servername, more=""):
     (tmp_path / "site/palclient.ini").write_text(f"[License]\nSERVERNAME={servername}\n{more}")
 
 
-def sign(server, local_license, *features, ahead_s=None):
+def sign(server, local_license, *features):
     """Start a server with a license from the publisher of the local licenses."""
     (key := PublisherKey.generate()).save(pem := server.license.with_name("server.pem"))
     own = Server(name=server.host, port=server.port, hostid=machine_ids()[0].hostid, key=key.public)
     text = issue_license(local_license.key, vendor=server.vendor, servers=[own], features=features)
     server.license.write_text(text)
-    return server.start("--server-key", pem, ahead_s=ahead_s)
+    return server.start("--server-key", pem)

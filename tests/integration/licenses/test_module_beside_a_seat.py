@@ -19,9 +19,10 @@ pytestmark = pytest.mark.real
 @pytest.fixture(autouse=True)
 def subscription(computer, server, tmp_path):
     """The module has three more days, and the card has failed."""
+    # The real server needs a license that has not expired by the real date.
+    computer.now += max(0, (time.time() - computer.now) // DAY + 1) * DAY
     seats = Feature("F", seats=2, borrow_hours=48, expires=read_today() + timedelta(2))
-    sign(server, computer.local, seats, ahead_s=computer.now - time.time())
-    set_site(tmp_path, server.servername)
+    set_site(tmp_path, sign(server, computer.local, seats).servername)
     computer.shop = lambda _: computer.local.issue("G", days=3)
     computer.activate()
     computer.fail(UNPAID)
