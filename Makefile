@@ -23,7 +23,7 @@ define HELP
 Usage: make TARGET      Each target installs what it needs. Times are for two cores.
 
   demo                start three servers, kill the master, and check that the seat is kept (10 s)
-  test                run the linters and the main test suite (5 min)
+  test                run the linters and the main test suite (4 to 5 min)
   test-unit           run only the unit tests (1 min)
   test-long           run the long simulations and property tests (7 min)
   test-compat         test the programs and stored files of earlier releases (5 min)

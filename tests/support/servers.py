@@ -141,9 +141,12 @@ class PalServer(Wire):
 
     def __exit__(self, *_):
         if self.process is not None and "COVERAGE_RUN" in os.environ:
+            log = self.log
             self.process.terminate()  # a killed process writes no coverage data
             with suppress(subprocess.TimeoutExpired):
                 self.process.wait(5)
+            self.kill()
+            self.log = log  # without coverage's own errors, such as on a simulated full disk
         self.kill()
         self._reserved.close()
 
