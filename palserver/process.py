@@ -263,4 +263,13 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     else:  # noqa: RET505 - for mypy
         import uvloop
 
-        return uvloop.new_event_loop()
+        loop = uvloop.new_event_loop()
+        loop.set_exception_handler(_report_loop_error)
+        return loop
+
+
+def _report_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an error of the event loop, except uvloop's late write to a closed TLS connection."""
+    is_tls = context.get("message") == "Fatal error on SSL protocol"
+    if not (is_tls and str(context.get("exception")).endswith("the handler is closed")):
+        loop.default_exception_handler(context)
