@@ -32,8 +32,8 @@ from benchmarks.sites import KEY_EXCHANGE, OWN_SESSION, Site
 from palclient.core.lease_timing import attempt_timeout_s, renewal_due_at, valid_until
 from palclient.core.protocol import MAX_LONG_POLL_S
 from palclient.core.retry import RetryPolicy
-from palserver.web.crowd import _handshake_cpu_s
 from palserver.web.listener import raise_descriptor_limit
+from palserver.web.reconnect_estimate import _handshake_cpu_s
 from tests.compat.releases import TODAY, released
 from tests.support.etcd import cluster as members
 from tests.support.etcd.cluster import Cluster

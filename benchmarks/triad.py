@@ -22,9 +22,9 @@ from benchmarks.pairs import HEADING, in_turn
 from fakeserver import FakeTriad
 from palclient import Client
 from palserver.triad.configuration import DEFAULT_LEASE_S
-from palserver.triad.member_config import ELECTION_MS
-from palserver.triad.roster import Presence
-from palserver.triad.session import SERVERS
+from palserver.triad.election.roster import Presence
+from palserver.triad.election.session import SERVERS
+from palserver.triad.etcd.member_config import ELECTION_MS
 from tests.simulation.fake_triad.prove import at_least
 from tests.support.etcd.cluster import ETCD, Cluster, encoded
 from tests.support.etcd.triad import LIMIT_S, Triad

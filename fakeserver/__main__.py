@@ -124,7 +124,7 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
 
 def _state(options: argparse.Namespace, triad: list[str], role: str) -> tuple[str, Path]:
     """Return the cluster id and the folder of one node."""
-    from fakeserver.backends.state_folders import find_folder, note_servers
+    from fakeserver.backends.state_dirs import find_folder, note_servers
     from fakeserver.runtime.storage import cluster_of
     from palclient.directories import find_state_directory
 

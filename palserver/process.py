@@ -17,30 +17,30 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.platforms.loops import new_server_loop
 from palclient.platforms.ownership import explain_unwritable
 from palserver import clock
+from palserver.config.etcd_mode import note_choice
+from palserver.config.files.loader import Files, read_files, with_defaults
+from palserver.config.host import address_monitor, machine
+from palserver.config.host.license_lock import LicenseLock
+from palserver.config.message_context import fitting_errors, name_keys
+from palserver.config.settings import Settings
+from palserver.config.split_brain.server_history import ServerMemory
 from palserver.model.addresses import is_loopback, named
 from palserver.model.alerts import Alert
 from palserver.model.matched_text import LOG_LISTENING
-from palserver.serving.administration import Administration
-from palserver.serving.audit import recording
-from palserver.serving.folder_traces import recall_servers
-from palserver.serving.node import Node
-from palserver.site import late_addresses, machine
-from palserver.site.etcd_choice import note_choice
-from palserver.site.license_lock import LicenseLock
-from palserver.site.loaded_files import Files, read_files, with_defaults
-from palserver.site.server_memory import ServerMemory
-from palserver.site.settings import Settings
-from palserver.site.wording import fitting_errors, name_keys
-from palserver.state.admin_channel import Execute, accept_commands
-from palserver.state.debug_log import DebugLog
-from palserver.state.state_folder import claim_folder
+from palserver.node.admin_commands import Administration
+from palserver.node.audit import recording
+from palserver.node.monitors.state_inspection import recall_servers
+from palserver.node.node import Node
+from palserver.state_dir.admin_channel import Execute, accept_commands
+from palserver.state_dir.debug_log import DebugLog
+from palserver.state_dir.directory import claim_folder
 from palserver.store.deferred import DeferredStore
 from palserver.store.sqlite import SqliteStore
-from palserver.triad.growth import shrink
+from palserver.triad.replication.migration import shrink
 from palserver.web.listener import WebServer, raise_descriptor_limit
 
 if TYPE_CHECKING:
-    from palserver.triad.own_member import OwnMember
+    from palserver.triad.managed_etcd.supervisor import OwnMember
 
 log = logging.getLogger("palserver")
 
@@ -102,7 +102,7 @@ class Server:
             vendor = files.license.features[0].vendor
             debug_log = stack.enter_context(DebugLog(settings.state_dir, vendor).installed())
             if self._waits_for_address:
-                await late_addresses.wait_for_address(
+                await address_monitor.wait_for_address(
                     files.server, settings.listen, self._stop, self._on_ready
                 )
                 if self._stop.is_set():
@@ -116,7 +116,7 @@ class Server:
             member_alerts: list[Alert] = []
             member = None
             if settings.with_etcd:
-                from palserver.triad.own_member import OwnMember
+                from palserver.triad.managed_etcd.supervisor import OwnMember
 
                 member = OwnMember(settings, files, member_alerts)
                 await stack.enter_async_context(member.running())
@@ -226,7 +226,7 @@ def _open_node(
         single = Node(settings, files, SqliteStore(settings.state_dir), debug_log, port=port)
         return single, Administration(single, lock, servers)
     # A single server needs no HTTP client.
-    from palserver.triad.administration import TriadAdministration
+    from palserver.triad.admin.commands import TriadAdministration
     from palserver.triad.node import TriadNode, open_store
 
     node = TriadNode(settings, files, open_store(settings, files), debug_log, port=port)
@@ -242,7 +242,7 @@ async def _listen_on_late_addresses(
     server, wanted = node.files.server, node.settings.listen
     addresses, port = [each.getsockname()[0] for each in sockets], sockets[0].getsockname()[1]
     host, _ = machine.find_place(server, wanted)
-    async for sock in late_addresses.new_sockets(host, port, addresses):
+    async for sock in address_monitor.new_sockets(host, port, addresses):
         addresses.append(sock.getsockname()[0])
         node.addresses = addresses
         node.notices["listen"] = machine.listen_alerts(server, wanted, addresses)

@@ -198,7 +198,7 @@ def _signing_keys(
     from fakeserver.model.license_files import format_license
     from palclient.licenses.file.reader import read_license_file
     from palclient.licenses.file.signing import new_key
-    from palserver.licensing.served_lines import licensed_lines
+    from palserver.licensing.rules.pool_lines import licensed_lines
 
     publisher, servers = new_key(), [new_key() for _ in Role]
     lines = [

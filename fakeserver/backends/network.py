@@ -14,7 +14,7 @@ from fakeserver.model.errors import FakeTriadError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.machine import machine_ids
 from palclient.platforms.addresses import is_local_address
-from palserver.licensing.license_check import WRONG_HOST
+from palserver.licensing.checks.license_check import WRONG_HOST
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import Role
 

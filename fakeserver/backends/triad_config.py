@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from fakeserver.backends.memory import describe_shortage
+from fakeserver.backends.capacity import describe_shortage
 from fakeserver.model.config import GRANTS, Settings, check_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.node_config import REPLICATED
@@ -185,7 +185,7 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
     The order of the first file's lines is also that of ``hosts``, ``ports`` and ``hostids``.
     """
     from fakeserver.model.license_files import serving_order
-    from palserver.licensing.served_lines import licensed_lines
+    from palserver.licensing.rules.pool_lines import licensed_lines
 
     if options.features:
         raise ValueError("Use either features or license_file, not both.")

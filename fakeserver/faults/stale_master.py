@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from fakeserver.faults.behavior import Behavior
 from fakeserver.model.events import Answer
 from fakeserver.node.inactive import node_info
-from palserver.licensing.grant_reply import RENEWALS_PER_TTL
+from palserver.licensing.handlers.grant_response import RENEWALS_PER_TTL
 from palserver.model.requests import Checkout, Renew, Request, Return, Status
 
 TTL_S = 60.0  # arbitrary: clients must reject a deposed master's grants

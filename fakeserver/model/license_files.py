@@ -13,7 +13,7 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.lexical import normalize_host
-from palserver.licensing.license_check import BAD_FILE, Objection
+from palserver.licensing.checks.license_check import BAD_FILE, Objection
 
 MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetical order")
 """Written to the debug log when the files disagree on the order (T11)."""

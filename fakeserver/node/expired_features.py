@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from palserver.licensing.checkouts import Checkouts, refuse_expired
+from palserver.licensing.handlers.checkouts import Checkouts, refuse_expired
 from palserver.licensing.term_state import TermState
 from palserver.model.license_lines import Span
 from palserver.model.problems import Outcome

@@ -17,12 +17,12 @@ from fakeserver.model.peer_messages import Reply as PeerReplyMessage
 from fakeserver.node.expired_features import CheckoutsWithExpired
 from fakeserver.node.pending import UnackedReplies
 from palclient.licenses.options.reader import OptionsFile
-from palserver.licensing.option_rules import OptionRules, rules_of
+from palserver.licensing.rules.option_rules import OptionRules, rules_of
 from palserver.licensing.service import LicenseService
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.digests import digest_configuration, digests_by_part
-from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequest, ParkedRequests
+from palserver.model.long_poll import CALLS_LIMIT, MasterHint, ParkedRequest, ParkedRequests
 from palserver.model.problems import Outcome, problem, utc_text
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role

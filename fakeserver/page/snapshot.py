@@ -12,7 +12,7 @@ from fakeserver.faults.behavior import peer_filter
 from fakeserver.faults.catalog import to_json
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
-from palserver.licensing.usage_report import POSITIONS
+from palserver.licensing.handlers.usage_report import POSITIONS
 from palserver.model.roles import Role
 
 LOOK_LIMIT_S = 0.25  # a node may be frozen after it was asked, and the others wait for it

@@ -58,7 +58,8 @@ def read_license(settings: Settings) -> LicenseSource:
     from fakeserver.model.license_files import not_enforced, places, triad_objection
     from palclient.licenses import enforcement
     from palclient.licenses.file.reader import read_license_file
-    from palserver.licensing import license_check, served_lines
+    from palserver.licensing.checks import license_check
+    from palserver.licensing.rules import pool_lines
 
     read = read_license_file(settings.license_file)
     refused = triad_objection(read) or license_check.objection(read, settings.hostids)
@@ -71,7 +72,7 @@ def read_license(settings: Settings) -> LicenseSource:
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
         "not_enforced": not_enforced(read, None),
     }
-    lines = served_lines.licensed_lines(read, strict=False)
+    lines = pool_lines.licensed_lines(read, strict=False)
     signed = settings.credentials.license_text
     if signed and signed != read.text:
         # Clients refuse terms that the test publisher has not signed, as after an edit of the file.

@@ -1,7 +1,7 @@
 """Find the errors and warnings in a server's license files and options file. No I/O.
 
 ``palserver run``, ``reread``, ``check`` and ``palclient license lint`` all use `validate_files`.
-An error prevents a server from starting; a warning does not. ``palserver.site`` adds the checks
+An error prevents a server from starting; a warning does not. ``palserver.config`` adds the checks
 that need the machine or a running server.
 """
 

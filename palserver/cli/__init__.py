@@ -26,7 +26,7 @@ from palserver.cli import (
     service,
 )
 from palserver.cli.arguments import Parser
-from palserver.state.admin_channel import NotRunning
+from palserver.state_dir.admin_channel import NotRunning
 
 COMMANDS = {
     "init": init,

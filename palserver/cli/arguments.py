@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from palclient.errors import ConfigError
-from palserver.state.state_folder import default_state_dir, used_state_dir
+from palserver.state_dir.directory import default_state_dir, used_state_dir
 
 
 class Parser(argparse.ArgumentParser):

@@ -14,13 +14,13 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
 from palserver.model.alerts import Alert
-from palserver.state.admin_channel import send_command
-from palserver.state.state_folder import is_unused, try_folder
+from palserver.state_dir.admin_channel import send_command
+from palserver.state_dir.directory import is_unused, try_folder
 
 if TYPE_CHECKING:
-    from palserver.site.judgment import Judgment
-    from palserver.site.loaded_files import Files
-    from palserver.site.settings import Settings
+    from palserver.config.changes.impact import Judgment
+    from palserver.config.files.loader import Files
+    from palserver.config.settings import Settings
 
 SUMMARY = (
     "validate the configuration and show what `palserver run` would serve, without starting it"
@@ -35,7 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print the result. Raises ConfigError if a start would not serve, or a reread be refused."""
-    from palserver.site.changes import FORCE
+    from palserver.config.changes.comparison import FORCE
 
     folder = reread.find_state_dir(arguments)
     result = _ask_server(arguments, folder) or _check_here(arguments, folder)
@@ -82,20 +82,20 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
 
 
 def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
-    from palserver.licensing.address_families import family_alerts
+    from palserver.config.changes.comparison import Held, Served
+    from palserver.config.changes.config_history import ServedMemory
+    from palserver.config.changes.impact import Use, judge_change
+    from palserver.config.files.access_keys import key_alerts
+    from palserver.config.files.loader import refusal_alerts, with_defaults
+    from palserver.config.files.options_tracker import OptionsMemory
+    from palserver.config.host import machine
+    from palserver.config.host.license_lock import is_served
+    from palserver.config.message_context import fitting_errors
+    from palserver.licensing.checks.address_families import family_alerts
+    from palserver.node.admin_commands import describe_files
+    from palserver.node.monitors.previous_servers import ask_before_start
+    from palserver.node.monitors.reread_warnings import read_confirmed, signer_alerts
     from palserver.process import read_site
-    from palserver.serving.administration import describe_files
-    from palserver.serving.former_watch import ask_before_start
-    from palserver.serving.reread_warnings import read_confirmed, signer_alerts
-    from palserver.site import machine
-    from palserver.site.access_keys import key_alerts
-    from palserver.site.changes import Held, Served
-    from palserver.site.judgment import Use, judge_change
-    from palserver.site.license_lock import is_served
-    from palserver.site.loaded_files import refusal_alerts, with_defaults
-    from palserver.site.options_memory import OptionsMemory
-    from palserver.site.served_memory import ServedMemory
-    from palserver.site.wording import fitting_errors
 
     settings = replace(run.settings_of(arguments), state_dir=folder)
     with fitting_errors(settings):
@@ -142,10 +142,10 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
 
 def _judge_start(files: Files, settings: Settings) -> tuple[Judgment, list[Alert]]:
     """Return what a start with these files would find, and the warnings that would then stand."""
-    from palserver.serving.former_watch import ask_before_start
-    from palserver.site.changes import Served
-    from palserver.site.judgment import Use, judge_change
-    from palserver.site.served_memory import ServedMemory
+    from palserver.config.changes.comparison import Served
+    from palserver.config.changes.config_history import ServedMemory
+    from palserver.config.changes.impact import Use, judge_change
+    from palserver.node.monitors.previous_servers import ask_before_start
 
     wall_s = clock.wall_s()
     memory = ServedMemory(settings.state_dir)
@@ -166,11 +166,11 @@ def _ask_partners(files: Files, folder: Path) -> str:
     """Return why the triad of this license would elect no master; empty if it would elect one."""
     import asyncio
 
-    from palserver.serving.folder_traces import read_triad_cluster
-    from palserver.site.server_memory import Line
-    from palserver.site.status_request import ask_servers
-    from palserver.triad.alerts import explain_lone
-    from palserver.triad.lone_servers import find_awaited, is_unrelated
+    from palserver.config.split_brain.server_history import Line
+    from palserver.config.split_brain.status_probe import ask_servers
+    from palserver.node.monitors.state_inspection import read_triad_cluster
+    from palserver.triad.election.split_brain import find_awaited, is_unrelated
+    from palserver.triad.monitoring.alerts import explain_lone
 
     partners = {Line.of(e).address: e for e in files.license.servers if e != files.server}
     answers = asyncio.run(ask_servers(partners, has_tls=files.tls is not None))

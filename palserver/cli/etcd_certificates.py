@@ -6,7 +6,7 @@ import argparse
 
 from palclient.errors import ConfigError
 from palserver.cli.arguments import add_license, path
-from palserver.triad.member_config import members_of
+from palserver.triad.etcd.member_config import members_of
 
 SUMMARY = "generate etcd certificates for the three servers in a license"
 
@@ -20,8 +20,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Write an authority, and a certificate with its key for each host."""
-    from palserver.site.license_sources import read_servers
-    from palserver.triad.certificates import write_missing
+    from palserver.config.files.license_sources import read_servers
+    from palserver.triad.etcd.certificates import write_missing
 
     read = read_servers(arguments.license)
     members = members_of([each.host for each in read.servers])

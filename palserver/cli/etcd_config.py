@@ -12,9 +12,9 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palserver.cli.arguments import add_license, path
+from palserver.config.host.machine import get_local_hostids, own_line
 from palserver.model.roles import ROLES
-from palserver.site.machine import get_local_hostids, own_line
-from palserver.triad.member_config import (
+from palserver.triad.etcd.member_config import (
     CA_FILE,
     DEFAULT_PORT,
     Member,
@@ -70,7 +70,7 @@ def port(text: str) -> int:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print the file, and on standard error what is left to do."""
-    from palserver.site.license_sources import read_servers
+    from palserver.config.files.license_sources import read_servers
     from palserver.triad.configuration import find_certificates, lease_s
 
     read = read_servers(arguments.license)
@@ -108,9 +108,9 @@ async def _join(
     own: Member, members: Sequence[Member], data_dir: Path, certificates: tuple[Path, Path, Path]
 ) -> None:
     from palserver.triad.configuration import read_tls
-    from palserver.triad.etcd import Etcd
-    from palserver.triad.membership import replace_lost_member
-    from palserver.triad.versions import ask_peers
+    from palserver.triad.etcd.client import Etcd
+    from palserver.triad.etcd.versions import ask_peers
+    from palserver.triad.managed_etcd.membership import replace_lost_member
 
     # Without this check a member that is merely stopped would remove itself.
     try:

@@ -17,8 +17,8 @@ from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.events.event import LAST_US, TIME_FORMS, Query, local_time, read_time, who
 from palserver.events.file import read_events
 from palserver.model.problems import utc_text
-from palserver.state.admin_channel import NotRunning, send_command
-from palserver.triad import local_copy
+from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.triad.replication import local_copy
 
 SUMMARY = "list checkouts, check-ins, borrowing, denials with their causes, and admin actions"
 

@@ -18,9 +18,9 @@ from palclient.licenses.request import Server, check_single_machine_hostid
 from palclient.secrecy import hide_secrets
 from palserver.cli import run, settings_file
 from palserver.cli.arguments import path
+from palserver.config.host.machine import resolve_local_addresses
+from palserver.config.settings import KEY_FILE
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
-from palserver.site.machine import resolve_local_addresses
-from palserver.site.settings import KEY_FILE
 
 SUMMARY = "create this server's key, settings file and license request"
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import make_private_directory
 from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.state.admin_channel import NotRunning, send_command
-from palserver.state.password import LONGEST, SHORTEST, Password, last_password, write_password
+from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.state_dir.password import LONGEST, SHORTEST, Password, last_password, write_password
 
 SUMMARY = "set the console password, from a prompt or one line of standard input"
 

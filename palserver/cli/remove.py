@@ -10,7 +10,7 @@ from functools import partial
 from palclient.errors import PalError
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.state.admin_channel import send_command
+from palserver.state_dir.admin_channel import send_command
 
 SUMMARY = "release a user's seats"
 

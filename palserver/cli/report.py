@@ -16,8 +16,8 @@ from palserver.cli.arguments import add_state_dir, administered_dir
 from palserver.history.groups import has_host_groups, recall_groups
 from palserver.history.page import as_html
 from palserver.history.report import as_csv, as_text, gather
-from palserver.state.admin_channel import NotRunning, send_command
-from palserver.triad import local_copy
+from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.triad.replication import local_copy
 
 SUMMARY = "show peak usage, hours and denials by feature, user and day"
 

@@ -14,8 +14,8 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palserver.cli import run
 from palserver.cli.arguments import add_state_dir, path
-from palserver.state.admin_channel import NotRunning, send_command
-from palserver.state.state_folder import is_unused, used_state_dir
+from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.state_dir.directory import is_unused, used_state_dir
 
 SUMMARY = "reload the running server's settings, license, options and certificate"
 MOVED = (

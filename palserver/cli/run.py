@@ -17,11 +17,11 @@ from palclient.errors import ConfigError
 from palclient.secrecy import MIN_SECRET_LENGTH
 from palserver.cli import etcd_config, settings_file
 from palserver.cli.arguments import Parser, add_license, add_state_dir, path
+from palserver.config.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Origin, Settings
 from palserver.install import systemd
 from palserver.model.roles import ROLES
-from palserver.site.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Origin, Settings
-from palserver.state.state_folder import default_state_dir
-from palserver.triad.member_config import DEFAULT_PORT
+from palserver.state_dir.directory import default_state_dir
+from palserver.triad.etcd.member_config import DEFAULT_PORT
 from palserver.wire.codec import TTL_LIMIT_S
 
 SUMMARY = "run the license server until it is stopped"

@@ -14,10 +14,10 @@ from palserver.cli import run
 from palserver.install import systemd
 from palserver.install.account import create_missing, find_unreadable, find_unwritable, hand_over
 from palserver.install.program import Installed
-from palserver.state.state_folder import SERVICE_FOLDER
+from palserver.state_dir.directory import SERVICE_FOLDER
 
 if TYPE_CHECKING:
-    from palserver.site.loaded_files import Files
+    from palserver.config.files.loader import Files
 
 SUMMARY = "print or install a service that runs `palserver run` with these flags"
 

@@ -13,16 +13,16 @@ from palclient.errors import ConfigError, PalError
 from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.cli import run
+from palserver.config.files.access_keys import read_access_keys
+from palserver.config.files.license_sources import read_servers
+from palserver.config.files.loader import Files, with_defaults
+from palserver.config.host import machine
+from palserver.config.message_context import fitting_errors, name_keys
+from palserver.config.settings import Settings, show_value
 from palserver.install.program import Installed, find_etcd
 from palserver.install.systemd import SERVICE_PATH
 from palserver.model.addresses import DEFAULT_PORTS
-from palserver.site import machine
-from palserver.site.access_keys import read_access_keys
-from palserver.site.license_sources import read_servers
-from palserver.site.loaded_files import Files, with_defaults
-from palserver.site.settings import Settings, show_value
-from palserver.site.wording import fitting_errors, name_keys
-from palserver.state.admin_channel import send_command
+from palserver.state_dir.admin_channel import send_command
 
 
 def warn(text: str) -> None:

@@ -13,9 +13,9 @@ from pathlib import Path
 from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import make_private, open_private
 from palserver.cli import run, service_settings
+from palserver.config.settings import Settings
 from palserver.install.program import Installed, own_command, split_windows_command
-from palserver.site.settings import Settings
-from palserver.state.state_folder import SERVICE_FOLDER, default_state_dir, make_own_folder
+from palserver.state_dir.directory import SERVICE_FOLDER, default_state_dir, make_own_folder
 
 assert sys.platform == "win32"
 

@@ -15,16 +15,16 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
 from palclient.errors import PalError
-from palserver.console import acts, records
+from palserver.config.host.machine import split_address
+from palserver.config.settings_lint import is_host
+from palserver.console import actions, reports
 from palserver.console.login import DIRECT, Sessions, Throttle, has_tls, is_direct
 from palserver.console.overview import Overview
 from palserver.console.page_request import FOLDER, PageRequest, link
 from palserver.events.event import Event
-from palserver.serving.node import Node
-from palserver.site.machine import split_address
-from palserver.site.settings_slips import is_host
-from palserver.state.admin_channel import Execute
-from palserver.state.password import Password, last_password, read_password
+from palserver.node.node import Node
+from palserver.state_dir.admin_channel import Execute
+from palserver.state_dir.password import Password, last_password, read_password
 from palserver.wire.codec import Refused, too_large
 from palserver.wire.guard import CLIENT_HEADER
 
@@ -77,13 +77,13 @@ class Console:
             ("POST", LOGIN): self._log_in,
         }
         self._closed: dict[tuple[str, str], Handler] = {
-            ("GET", "/console/events"): records.show_events,
-            ("GET", "/console/usage"): records.show_usage,
-            ("GET", "/console/usage.csv"): records.send_csv,
-            ("GET", "/console/free"): acts.confirm_free,
-            ("POST", "/console/free"): acts.free,
-            ("GET", "/console/reread"): acts.preview_reread,
-            ("POST", "/console/reread"): acts.reread,
+            ("GET", "/console/events"): reports.show_events,
+            ("GET", "/console/usage"): reports.show_usage,
+            ("GET", "/console/usage.csv"): reports.send_csv,
+            ("GET", "/console/free"): actions.confirm_free,
+            ("POST", "/console/free"): actions.free,
+            ("GET", "/console/reread"): actions.preview_reread,
+            ("POST", "/console/reread"): actions.reread,
             ("POST", "/console/logout"): self._log_out,
         }
 

@@ -11,14 +11,14 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from palserver import clock
-from palserver.licensing.lingering import is_lingering
-from palserver.licensing.queue import QUEUE_POOL_PREFIX, is_place
-from palserver.licensing.removal import REMOVED_POOL
-from palserver.licensing.sharing import feature_of, is_sharer
-from palserver.licensing.usage_report import PAGE_LIMIT
+from palserver.licensing.handlers.usage_report import PAGE_LIMIT
+from palserver.licensing.tracking.lingering import is_lingering
+from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, is_place
+from palserver.licensing.tracking.removal import REMOVED_POOL
+from palserver.licensing.tracking.sharing import feature_of, is_sharer
 from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.seats import SeatRecord, grant_of
-from palserver.serving.node import Node
+from palserver.node.node import Node
 
 DECODED_AT_ONCE = 250
 """About a millisecond of the event loop."""

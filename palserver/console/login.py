@@ -13,7 +13,7 @@ from starlette.requests import Request
 from palserver import clock
 from palserver.model.addresses import is_loopback
 from palserver.model.timing import HOUR_S
-from palserver.state.password import Password
+from palserver.state_dir.password import Password
 
 SESSION_S = 12 * HOUR_S
 

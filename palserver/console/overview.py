@@ -8,9 +8,10 @@ from typing import Any
 
 from starlette.responses import Response
 
+from palserver.config.message_context import name_keys
 from palserver.console.holders import HolderList, Holdings
 from palserver.console.page_request import PageRequest
-from palserver.licensing.option_rules import rules_of
+from palserver.licensing.rules.option_rules import rules_of
 from palserver.model.alerts import Condition
 from palserver.model.license_lines import (
     LicensedLine,
@@ -23,8 +24,7 @@ from palserver.model.license_lines import (
 from palserver.model.problems import utc_text
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
-from palserver.serving.node import Node
-from palserver.site.wording import name_keys
+from palserver.node.node import Node
 
 TILES_SHOWN = 200
 """Features in the summary: what fits on the first screen of a desktop, in small tiles."""

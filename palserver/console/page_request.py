@@ -17,8 +17,8 @@ from starlette.responses import HTMLResponse, Response
 from palclient.text.excerpt import escape_unprintable
 from palserver import clock
 from palserver.events.event import local_time
-from palserver.serving.node import Node
-from palserver.state.admin_channel import Execute
+from palserver.node.node import Node
+from palserver.state_dir.admin_channel import Execute
 
 FOLDER = Path(__file__).parent
 """Has ``templates`` and ``static``. A frozen program must bring both as data."""

@@ -9,7 +9,7 @@ from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.events.event import who
 from palserver.licensing.decision import Decision
-from palserver.licensing.lingering import is_lingering
+from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.seats import Grant, Table
 

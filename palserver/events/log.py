@@ -17,7 +17,7 @@ from palserver.events.event import Event, Query, event_of
 from palserver.events.file import EventFile, read_events
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.alerts import Alert
-from palserver.state.record_guard import RecordGuard
+from palserver.state_dir.error_suppressor import RecordGuard
 
 WRITE_S = 0.25
 RETRY_S = 2.0

@@ -17,7 +17,7 @@ from pathlib import Path
 from palclient.file_in_use import rename_with_retries
 from palclient.platforms.files import create_private_database
 from palserver.history.file import HistoryFile
-from palserver.history.tally import ALL_USERS, Row
+from palserver.history.usage_counter import ALL_USERS, Row
 
 SINGLE = "single-"
 """Begins the name of such a copy."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.platforms.ownership import explain_unwritable
-from palserver.history.tally import ALL_USERS, Row, local_day
+from palserver.history.usage_counter import ALL_USERS, Row, local_day
 
 NAME = "history.db"
 HOSTS = "hosts.db"

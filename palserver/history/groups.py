@@ -15,10 +15,10 @@ from typing import Any
 from palclient.errors import ConfigError, explain
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionsFile, make_matcher, read_options_file
-from palserver.history.tally import ALL_USERS, Row
+from palserver.history.usage_counter import ALL_USERS, Row
 from palserver.model.addresses import plain_address
 from palserver.model.timing import HOUR_S
-from palserver.state.json_file import read_json, write_json
+from palserver.state_dir.json_file import read_json, write_json
 
 MEMORY = "groups.json"
 

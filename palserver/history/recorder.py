@@ -13,11 +13,11 @@ from palserver import clock
 from palserver.history.denials import Count
 from palserver.history.file import HOSTS, HistoryFile
 from palserver.history.groups import has_host_groups, host_key, remember_groups
-from palserver.history.tally import ALL_USERS, Tally
+from palserver.history.usage_counter import ALL_USERS, Tally
 from palserver.model.clock_trust import ClockTrust
 from palserver.model.requests import ADDRESS_MEMBER
 from palserver.model.seats import Record, SeatRecord
-from palserver.state.record_guard import RecordGuard
+from palserver.state_dir.error_suppressor import RecordGuard
 
 STEPS_AT_ONCE = 500
 """A few milliseconds of the event loop."""

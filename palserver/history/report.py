@@ -15,7 +15,7 @@ from palclient.licenses.options.reader import OptionsFile
 from palclient.text.excerpt import escape_unprintable
 from palserver.history.file import HOSTS, read_rows
 from palserver.history.groups import group_lines, has_host_groups, missing_hosts
-from palserver.history.tally import ALL_USERS, Row
+from palserver.history.usage_counter import ALL_USERS, Row
 from palserver.model.limits import TEXT_LIMIT
 from palserver.model.timing import HOUR_S
 

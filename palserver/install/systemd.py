@@ -14,7 +14,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
 from palserver.install.program import Installed, own_command
-from palserver.state.state_folder import SERVICE_FOLDER
+from palserver.state_dir.directory import SERVICE_FOLDER
 
 UNITS = Path("/etc/systemd/system")
 USUAL_LICENSE = Path("/etc/palserver/license.dat")

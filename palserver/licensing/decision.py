@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Protocol
 
-from palserver.licensing.option_rules import describe_seen
+from palserver.licensing.rules.option_rules import describe_seen
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.limits import SEATS_LIMIT

@@ -18,18 +18,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from palserver.licensing.checkouts import Checkouts
 from palserver.licensing.decision import Decision, WriteLog
-from palserver.licensing.expiry import STEPS_LIMIT
-from palserver.licensing.option_rules import OptionRules
-from palserver.licensing.queue import QUEUED_PREFIX
-from palserver.licensing.removal import held_by, tombstones
-from palserver.licensing.renewals import decide_renewal
-from palserver.licensing.returns import decide_return
-from palserver.licensing.sharing import SUITE_PREFIX
+from palserver.licensing.handlers.checkins import decide_return
+from palserver.licensing.handlers.checkouts import Checkouts
+from palserver.licensing.handlers.renewals import decide_renewal
+from palserver.licensing.handlers.usage_report import MadeEntries, UsageReport
+from palserver.licensing.rules.option_rules import OptionRules
 from palserver.licensing.term_state import TermState
+from palserver.licensing.tracking.expiry import STEPS_LIMIT
+from palserver.licensing.tracking.queue import QUEUED_PREFIX
+from palserver.licensing.tracking.removal import held_by, tombstones
+from palserver.licensing.tracking.sharing import SUITE_PREFIX
 from palserver.licensing.usage_log import UsageEvent, request_event
-from palserver.licensing.usage_report import MadeEntries, UsageReport
 from palserver.model import timing
 from palserver.model.limits import IDS_LIMIT
 from palserver.model.node_config import NodeConfig

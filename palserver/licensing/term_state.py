@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
+from palserver.licensing.allocation.write_planner import WritePlanner
 from palserver.licensing.decision import Decision, WriteLog
-from palserver.licensing.expiry import STEPS_LIMIT, EndTimes
-from palserver.licensing.lingering import is_lingering
-from palserver.licensing.option_rules import OptionRules
-from palserver.licensing.queue import QUEUED_PREFIX, WaitQueue
-from palserver.licensing.removal import outlived
-from palserver.licensing.seat_counts import SeatCounts
-from palserver.licensing.sharing import SUITE_PREFIX, Groups
+from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.tracking.expiry import STEPS_LIMIT, EndTimes
+from palserver.licensing.tracking.lingering import is_lingering
+from palserver.licensing.tracking.queue import QUEUED_PREFIX, WaitQueue
+from palserver.licensing.tracking.removal import outlived
+from palserver.licensing.tracking.seat_counts import SeatCounts
+from palserver.licensing.tracking.sharing import SUITE_PREFIX, Groups
 from palserver.licensing.usage_log import UsageEvent, request_event
-from palserver.licensing.write_planner import WritePlanner
 from palserver.model import timing
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import Outcome

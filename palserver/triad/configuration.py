@@ -20,14 +20,8 @@ from palclient.licenses.file.server_lines import DEFAULT_HEARTBEAT_TIMEOUT_S, Se
 from palclient.text.decoding import decode_chunks, split_text
 from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
 from palclient.text.source import read_chunks
-from palserver.install.program import find_etcd
-from palserver.model import timing
-from palserver.model.addresses import is_loopback
-from palserver.site.loaded_files import Files, read_files
-from palserver.site.machine import get_server_host
-from palserver.site.server_memory import list_server_ids
-from palserver.site.settings import DEFAULT_TTL_S, KEY_FILE, Settings
-from palserver.site.tls import (
+from palserver.config.files.loader import Files, read_files
+from palserver.config.files.tls import (
     RenewableContext,
     describe_chain,
     load_certificate,
@@ -35,9 +29,16 @@ from palserver.site.tls import (
     trust_the_system,
     use_chain,
 )
-from palserver.triad.etcd import Etcd
-from palserver.triad.key_certificates import Credentials, derive
-from palserver.triad.member_config import (
+from palserver.config.host.machine import get_server_host
+from palserver.config.settings import DEFAULT_TTL_S, KEY_FILE, Settings
+from palserver.config.split_brain.server_history import list_server_ids
+from palserver.install.program import find_etcd
+from palserver.model import timing
+from palserver.model.addresses import is_loopback
+from palserver.triad.election.roster import Presence
+from palserver.triad.etcd.client import Etcd
+from palserver.triad.etcd.key_certificates import Credentials, derive
+from palserver.triad.etcd.member_config import (
     CA_FILE,
     DEFAULT_PORT,
     Member,
@@ -45,7 +46,6 @@ from palserver.triad.member_config import (
     members_of,
     new_leader_s,
 )
-from palserver.triad.roster import Presence
 
 DEFAULT_LEASE_S = DEFAULT_HEARTBEAT_TIMEOUT_S
 TIMEOUT_LIMIT_S = 10

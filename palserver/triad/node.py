@@ -10,8 +10,12 @@ from dataclasses import replace
 
 from palclient.errors import ConfigError
 from palserver import clock
+from palserver.config.files.loader import Files
+from palserver.config.host.machine import get_server_host
+from palserver.config.message_context import name_keys
+from palserver.config.settings import Settings
 from palserver.events.event import Event
-from palserver.licensing.served_lines import licensed_lines
+from palserver.licensing.rules.pool_lines import licensed_lines
 from palserver.model import timing
 from palserver.model.alerts import Condition
 from palserver.model.clock_trust import Epochs
@@ -19,23 +23,19 @@ from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.matched_text import LOG_PARTNER
 from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
-from palserver.serving.master import Pending
-from palserver.serving.node import Node
-from palserver.site.loaded_files import Files
-from palserver.site.machine import get_server_host
-from palserver.site.settings import Settings
-from palserver.site.wording import name_keys
-from palserver.state.debug_log import DebugLog
+from palserver.node.master import Pending
+from palserver.node.node import Node
+from palserver.state_dir.debug_log import DebugLog
 from palserver.store.base import Term
 from palserver.triad import configuration
-from palserver.triad.alerts import describe_absence
-from palserver.triad.conditions import heard_conditions, tell_condition
-from palserver.triad.gateway import end_task
-from palserver.triad.growth import grow, open_copy
-from palserver.triad.health import TWO_LOST, TWO_LOST_OF_OWN_ETCD
-from palserver.triad.histories import SharedHistory
+from palserver.triad.election.readiness import OwnVote, find_own_url
+from palserver.triad.etcd.gateway import end_task
+from palserver.triad.etcd.health import TWO_LOST, TWO_LOST_OF_OWN_ETCD
+from palserver.triad.health_exchange import heard_conditions, tell_condition
+from palserver.triad.history.collector import SharedHistory
+from palserver.triad.monitoring.alerts import describe_absence
 from palserver.triad.prefix import PrefixFinder
-from palserver.triad.readiness import OwnVote, find_own_url
+from palserver.triad.replication.migration import grow, open_copy
 from palserver.triad.store import EtcdStore
 
 LAST_COPY_S = 1.0

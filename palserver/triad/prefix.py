@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from palserver import clock
-from palserver.state.json_file import read_json, write_json
-from palserver.triad.etcd import PERMISSION_DENIED, Etcd, EtcdError
-from palserver.triad.lineage import LAST_WRITE, META
-from palserver.triad.replica import lineage_of
-from palserver.triad.roster import Presence, Roster
-from palserver.triad.session import SERVERS
+from palserver.state_dir.json_file import read_json, write_json
+from palserver.triad.election.roster import Presence, Roster
+from palserver.triad.election.session import SERVERS
+from palserver.triad.etcd.client import PERMISSION_DENIED, Etcd, EtcdError
+from palserver.triad.replication.lineage import LAST_WRITE, META
+from palserver.triad.replication.replica import lineage_of
 
 ROOT = "/palserver/"
 MEMORY = "prefix.json"

@@ -21,23 +21,23 @@ from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import StoreError, Term, View
-from palserver.triad.absent_servers import AbsentServers
-from palserver.triad.alerts import growth_alerts, repair_alerts, waiting_cause
-from palserver.triad.background_loop import BackgroundLoop
-from palserver.triad.clocks import Clocks
-from palserver.triad.election import Election
-from palserver.triad.etcd import Etcd, EtcdError
-from palserver.triad.gateway import TIMEOUT_PREFIX
-from palserver.triad.health import Health
-from palserver.triad.lineage import Lineage, WriteId
-from palserver.triad.local_copy import LocalCopy
-from palserver.triad.member_config import new_leader_s
+from palserver.triad.election.elector import Election
+from palserver.triad.election.missing_servers import AbsentServers
+from palserver.triad.election.readiness import BEHIND, NO_PARTNER, NO_VOTE, Lag, OwnVote
+from palserver.triad.election.roster import Presence, Roster
+from palserver.triad.election.session import LIVE, EtcdSession
+from palserver.triad.etcd.background_loop import BackgroundLoop
+from palserver.triad.etcd.client import Etcd, EtcdError
+from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
+from palserver.triad.etcd.health import Health
+from palserver.triad.etcd.member_config import new_leader_s
+from palserver.triad.monitoring.alerts import growth_alerts, repair_alerts, waiting_cause
+from palserver.triad.monitoring.clock_exchange import Clocks
+from palserver.triad.monitoring.rollback import SnapshotResetDetector
 from palserver.triad.prefix import PrefixFinder
-from palserver.triad.readiness import BEHIND, NO_PARTNER, NO_VOTE, Lag, OwnVote
-from palserver.triad.replica import Replica
-from palserver.triad.roster import Presence, Roster
-from palserver.triad.session import LIVE, EtcdSession
-from palserver.triad.snapshot_reset import SnapshotResetDetector
+from palserver.triad.replication.lineage import Lineage, WriteId
+from palserver.triad.replication.local_copy import LocalCopy
+from palserver.triad.replication.replica import Replica
 
 POLL_LIMIT_S = 0.75
 """The longest time between two polls of etcd.

@@ -15,13 +15,13 @@ from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from palserver.console.app import Console, is_for_console
-from palserver.serving.node import Node
-from palserver.state.admin_channel import Execute
+from palserver.node.node import Node
+from palserver.state_dir.admin_channel import Execute
+from palserver.web.body_io import send_reply
+from palserver.web.fair_queue import Rank
 from palserver.web.metrics import NodeCollector
 from palserver.web.protocol import OVERLOADED, ProtocolEndpoint, encoded
 from palserver.web.scheduler import Scheduler
-from palserver.web.shares import Rank
-from palserver.web.whole import send_reply
 
 WAIT_COST_LIMIT_S = 0.02
 """While a page waits, a thread may work for it. Of a longer wait, the rest costs nothing."""

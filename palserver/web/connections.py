@@ -17,7 +17,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from palserver.model.timing import NEVER
-from palserver.serving.node import Node
+from palserver.node.node import Node
 from palserver.web.handshakes import TimedTls
 from palserver.web.protocol import refusal
 from palserver.wire import codec

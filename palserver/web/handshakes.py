@@ -10,8 +10,8 @@ import sys
 from contextlib import suppress
 from time import perf_counter
 
+from palserver.web.fair_queue import Rank
 from palserver.web.scheduler import Scheduler
-from palserver.web.shares import Rank
 
 WHOLE_COST = 2
 """Setting a connection up and ending it takes about as long as its handshake."""

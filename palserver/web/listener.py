@@ -20,14 +20,14 @@ from email.utils import formatdate
 from uvicorn import Config
 from uvicorn.server import ServerState
 
-from palserver.serving.node import Node
-from palserver.site.wording import name_keys
-from palserver.state.admin_channel import Execute
+from palserver.config.message_context import name_keys
+from palserver.node.node import Node
+from palserver.state_dir.admin_channel import Execute
 from palserver.web import connections, handshakes
+from palserver.web.accept_queue import Lobby
 from palserver.web.app import new_app
 from palserver.web.connections import Connection
-from palserver.web.crowd import Crowd
-from palserver.web.lobby import Lobby
+from palserver.web.reconnect_estimate import Crowd
 from palserver.web.scheduler import Scheduler
 
 WINDOWS_SOCKETS = 100_000

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from palserver.serving.node import Node
+from palserver.node.node import Node
 from palserver.web.scheduler import Scheduler
 
 

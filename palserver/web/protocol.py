@@ -10,14 +10,14 @@ from urllib.parse import unquote
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope, Send
 
-from palserver.licensing.queue import QUEUED_PREFIX
+from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.problems import Outcome, problem
 from palserver.model.requests import ClientCall, Renew, Return, Status, Usage
-from palserver.serving.master import Pending
-from palserver.serving.node import Node
+from palserver.node.master import Pending
+from palserver.node.node import Node
+from palserver.web.body_io import read_body, send_reply
+from palserver.web.fair_queue import Rank
 from palserver.web.scheduler import Scheduler
-from palserver.web.shares import Rank
-from palserver.web.whole import read_body, send_reply
 from palserver.wire import codec
 
 OVERLOADED = problem(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from time import perf_counter
 
 from palserver.model.timing import NEVER
-from palserver.web.shares import Account, Rank, Shares
+from palserver.web.fair_queue import Account, Rank, Shares
 
 REFUSAL_DELAY_S = 0.5
 """A refusal costs as much as a renewal, so a loop that ignores it must not get the next at once."""

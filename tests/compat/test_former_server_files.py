@@ -8,9 +8,9 @@ import shutil
 
 import pytest
 
-from palserver.site import status_request
-from palserver.site.former_servers import LINGER_S
-from palserver.triad.roster import Presence
+from palserver.config.split_brain import status_probe
+from palserver.config.split_brain.startup_gate import LINGER_S
+from palserver.triad.election.roster import Presence
 from tests.compat.releases import FORMER_SERVER_RELEASES, STORED
 from tests.simulation.etcd_triad.stepping import serving, start, wait
 from tests.support.virtual.site import Site
@@ -29,11 +29,11 @@ def site(stored, tmp_path, monkeypatch, request):
 
     async def ask(addresses, **_):
         asked = [each for each in site.statuses if each["node"] in addresses]
-        return [status_request.read_status(each["node"], each) for each in asked]
+        return [status_probe.read_status(each["node"], each) for each in asked]
 
-    monkeypatch.setattr(status_request, "ask_servers", ask)
+    monkeypatch.setattr(status_probe, "ask_servers", ask)
     hostids = ["INTERNET=127.0.0.2"]
-    monkeypatch.setattr("palserver.site.loaded_files.get_local_hostids", lambda _: hostids)
+    monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: hostids)
     with Site(tmp_path) as site:
         shutil.copytree(stored / request.param, tmp_path, dirs_exist_ok=True)
         site.statuses = json.loads((tmp_path / "statuses.json").read_text())
@@ -88,7 +88,7 @@ def test_a_dismissed_warning_stays_dismissed(site):
 @since_0_7_0
 def test_the_host_id_is_read_from_a_single_servers_status(stored):
     (status,) = json.loads((stored / "moved-served" / "statuses.json").read_text())
-    assert status_request.read_status(status["node"], status).hostid == "ANY"
+    assert status_probe.read_status(status["node"], status).hostid == "ANY"
 
 
 @pytest.mark.parametrize("site", ["shrunk-served"], indirect=True)

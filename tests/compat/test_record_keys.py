@@ -20,44 +20,34 @@ from fakeserver.model.events import SaveBallot
 from fakeserver.runtime import journal, table_file
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
+from palserver.config import etcd_mode, settings
+from palserver.config.changes import comparison, config_history, license_diff
+from palserver.config.changes.impact import Use
+from palserver.config.files import license_paths, options_tracker
+from palserver.config.files.tls import Certificate
+from palserver.config.split_brain import server_history
 from palserver.events.event import Event, Query
 from palserver.history import groups
 from palserver.history.report import Report
-from palserver.history.tally import Row
+from palserver.history.usage_counter import Row
 from palserver.model import requests, seats
 from palserver.model.alerts import Alert
 from palserver.model.clock_trust import Epochs, SavedClock
 from palserver.model.roles import ROLES
-from palserver.serving import administration, reread_warnings
-from palserver.site import (
-    changes,
-    etcd_choice,
-    license_memory,
-    license_terms,
-    options_memory,
-    served_memory,
-    server_memory,
-    settings,
-)
-from palserver.site.judgment import Use
-from palserver.site.tls import Certificate
-from palserver.state import admin_channel
-from palserver.state.password import Password
-from palserver.triad import administration as triad_administration
-from palserver.triad import (
-    clocks,
-    conditions,
-    divergence_monitor,
-    histories,
-    history_copies,
-    lineage,
-    prefix,
-    relay,
-    rows,
-    session,
-)
-from palserver.triad.divergence import Checkpoint
-from palserver.triad.roster import Presence
+from palserver.node import admin_commands
+from palserver.node.monitors import reread_warnings
+from palserver.state_dir import admin_channel
+from palserver.state_dir.password import Password
+from palserver.triad import health_exchange, prefix
+from palserver.triad.admin import commands as triad_administration
+from palserver.triad.admin import relay
+from palserver.triad.election import session
+from palserver.triad.election.roster import Presence
+from palserver.triad.history import backup, collector
+from palserver.triad.managed_etcd import divergence_monitor
+from palserver.triad.managed_etcd.divergence import Checkpoint
+from palserver.triad.monitoring import clock_exchange
+from palserver.triad.replication import lineage, rows
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -66,10 +56,10 @@ OBJECT_KEYS = {
     # Files in the state directory
     SavedClock: "wall_s trusted_s doubted_until_s",
     Password: "version serial n r p salt hash",
-    server_memory.ServerMemory: (
+    server_history.ServerMemory: (
         "lines former only_as_triad own_addresses cluster term awaited dismissed"
     ),
-    changes.Served: (
+    comparison.Served: (
         "pools signers rules certificates access_keys servers closed licenses left_out shared"
         " terms unserved has_foreign_certificate allows_plain"
     ),
@@ -115,9 +105,9 @@ OBJECT_KEYS = {
 # Named tuples that become JSON arrays. Only their order and length are stored, so a field may be
 # renamed here and in its class, as long as it keeps its position.
 ARRAY_FIELDS = {
-    server_memory.Line: "address machine",
-    changes.Seats: "seats version from_s until_s",
-    changes.Held: "feature version checkouts holders",
+    server_history.Line: "address machine",
+    comparison.Seats: "seats version from_s until_s",
+    comparison.Held: "feature version checkouts holders",
     Certificate: "from_s until_s names digest sides issuer has_intermediate",
     lineage.WriteId: "term writes token op is_repair",
     Checkpoint: "number revision",
@@ -130,25 +120,25 @@ LITERAL_KEYS = {
     # Files in the state directory
     admin_channel: "port secret takes_by by user host address result error advice is_config",
     divergence_monitor: "version prefix revision checkpoints",
-    etcd_choice: "version with_etcd",
+    etcd_mode: "version with_etcd",
     groups: "version options",
-    license_memory: "version licenses",
-    license_terms: "HEARTBEAT_INTERVAL PRIMARY_IS_MASTER",
-    options_memory: "version options",
+    license_paths: "version licenses",
+    license_diff: "HEARTBEAT_INTERVAL PRIMARY_IS_MASTER",
+    options_tracker: "version options",
     prefix: "version prefix servers",
     reread_warnings: "version signers checkouts",
-    served_memory: "version last unconfirmed triad alone_since_s served until_s",
+    config_history: "version last unconfirmed triad alone_since_s served until_s",
     # Values in etcd, and the holder of a stored seat
-    clocks: "version",
-    conditions: "health warnings",
+    clock_exchange: "version",
+    health_exchange: "health warnings",
     seats: "_group _ttl _ends",
     # Admin commands, which also pass between the servers of a triad
-    administration: (
+    admin_commands: (
         "reread served remove history events password force preview held key config port"
         " removed borrowed similar rows missing hold after_restart"
     ),
     triad_administration: "digests first_us since until hosts host_rows",
-    histories: "id first_day rows",
+    collector: "id first_day rows",
     # The fake's table.log
     table_file: "lineage records adopted piece since",
 }
@@ -162,8 +152,8 @@ CONSTANTS = [
     (session.MASTER, "live/master"),
     (session.RELEASED, "live/released"),
     (session.LATE_RENEWAL, "live/revived"),
-    (clocks.CLOCKS, "live/clocks/"),
-    (conditions.CONDITIONS, "live/conditions/"),
+    (clock_exchange.CLOCKS, "live/clocks/"),
+    (health_exchange.CONDITIONS, "live/conditions/"),
     (relay.ASKED, "live/asked/"),
     (relay.ANSWERS, "answers/"),
     (lineage.LAST_WRITE, "table/mark"),
@@ -171,7 +161,7 @@ CONSTANTS = [
     (lineage.SIZE, "table/size"),
     (rows.HELD, "table/held/"),
     (rows.DEAD, "table/dead/"),
-    (history_copies.SERVER, "server"),
+    (backup.SERVER, "server"),
     (divergence_monitor.CHECKPOINTS, "checkpoints/"),
     # Others
     (divergence_monitor.STATE_FILE, "checkpoints.json"),

@@ -208,7 +208,7 @@ def observe_triad(source, successor, folder, expected):
         facts = fill(triad)
         first, *others = sorted(triad.nodes, key=lambda node: node is master)
         first.stop()
-        if (source.folder / "palserver/triad/conditions.py").exists():
+        if (source.folder / "palserver/triad/health_exchange.py").exists():
             wait_until(lambda: has_warning(triad), "a server tells that another is down")
         for node in others:
             node.stop()

@@ -39,7 +39,7 @@ PURE = frozenset(
 LAZY_PURE_IMPORTS = {
     # inet_pton parses an address without network access.
     "palclient.text.lexical": "socket",
-    "palserver.licensing.license_check": "cryptography",
+    "palserver.licensing.checks.license_check": "cryptography",
     "palserver.wire.guard": "cryptography",
 }
 """Packages of which one module each may import a pure part inside a function."""

@@ -11,10 +11,10 @@ from palclient.cli import main
 from palclient.cli.lmstat import format_report
 from palclient.core import error_messages
 from palserver.model import matched_text
-from palserver.model.parking import MasterHint
+from palserver.model.long_poll import MasterHint
 from palserver.model.problems import PROBLEMS
 from palserver.model.roles import Role
-from palserver.serving.master import READ_ONLY
+from palserver.node.master import READ_ONLY
 from tests.support.ports import closed_port
 
 ROOT = Path(__file__).resolve().parents[2]

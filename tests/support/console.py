@@ -10,8 +10,8 @@ from tests.support.processes import LIMIT_S, clean_environment
 
 PASSWORD = "correct hörse battery"  # noqa: S105
 CHEAP_HASH = """
-import sys, palserver.cli, palserver.state.password
-palserver.state.password.Password.__init__.__kwdefaults__["n"] = 2**11
+import sys, palserver.cli, palserver.state_dir.password
+palserver.state_dir.password.Password.__init__.__kwdefaults__["n"] = 2**11
 sys.exit(palserver.cli.main())
 """
 

@@ -52,8 +52,8 @@ CLIENT_TESTS = [
 ]
 AREAS = {
     "seats": Area(
-        ["palserver/licensing/[!u]*.py", "palserver/model/license_lines.py"],
-        ["tests/unit/palserver/licensing", "tests/unit/palserver/test_lockouts.py"],
+        ["palserver/licensing/**/[!u]*.py", "palserver/model/license_lines.py"],
+        ["tests/unit/palserver/licensing", "tests/unit/palserver/config/changes/test_lockouts.py"],
     ),
     "lines": Area(
         [
@@ -66,8 +66,8 @@ AREAS = {
         [
             "tests/unit/palclient/licenses",
             "tests/unit/palserver/licensing",
-            "tests/unit/palserver/test_renewals.py",
-            "tests/unit/palserver/test_rival_orders.py",
+            "tests/unit/palserver/config/files/test_renewals.py",
+            "tests/unit/palserver/config/files/test_overlapping_orders.py",
         ],
     ),
     "login": Area(
@@ -90,10 +90,10 @@ AREAS = {
         ["tests/unit/palclient/keys", "tests/integration/licenses/test_key_renewal.py"],
     ),
     "triad-keys": Area(
-        ["palserver/triad/key_changes.py", "palserver/triad/key_certificates.py"],
+        ["palserver/triad/admin/key_rotation.py", "palserver/triad/etcd/key_certificates.py"],
         [
-            "tests/unit/palserver/triad/test_key_*.py",
-            "tests/unit/palserver/triad/test_without_settings.py",
+            "tests/unit/palserver/triad/admin/test_key_*.py",
+            "tests/unit/palserver/triad/managed_etcd/test_without_settings.py",
         ],
     ),
 }

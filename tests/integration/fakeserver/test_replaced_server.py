@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import httpx
 import pytest
 
-from fakeserver.backends.state_folders import SERVERS, find_folder, note_servers
+from fakeserver.backends.state_dirs import SERVERS, find_folder, note_servers
 from tests.support.ports import free_ports
 from tests.support.processes import Child, wait_until
 

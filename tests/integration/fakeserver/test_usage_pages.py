@@ -12,7 +12,7 @@ from fakeserver import FakeNode, FakeTriad
 from fakeserver.page.snapshot import holders
 from palclient import Client
 from palclient.cli import main
-from palserver.licensing.usage_report import PAGE_LIMIT
+from palserver.licensing.handlers.usage_report import PAGE_LIMIT
 from tests.support.fake_requests import ASKED, ask
 from tests.support.processes import STEADY_S
 

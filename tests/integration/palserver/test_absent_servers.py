@@ -8,18 +8,18 @@ import trustme
 from palclient.issuing import Server
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.cli import main
-from palserver.site import status_request
-from palserver.site.server_memory import Line, ServerMemory, write_memory
-from palserver.triad import absent_servers
-from palserver.triad.alerts import waiting_cause
-from palserver.triad.roster import Presence, Roster
+from palserver.config.split_brain import status_probe
+from palserver.config.split_brain.server_history import Line, ServerMemory, write_memory
+from palserver.triad.election import missing_servers
+from palserver.triad.election.roster import Presence, Roster
+from palserver.triad.monitoring.alerts import waiting_cause
 from tests.support.console import Visitor
 from tests.support.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):
     """Return an `AbsentServers` that has asked the server ``old``."""
-    made = absent_servers.AbsentServers()
+    made = missing_servers.AbsentServers()
     made.lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
     made.features, made.has_tls = features, has_tls
     asyncio.run(made.ask(["old"]))
@@ -28,8 +28,8 @@ def asked(port, *, features=("F",), has_tls=False):
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(absent_servers, "ANSWER_S", 30)
-    monkeypatch.setattr(status_request, "ANSWER_S", 30)
+    monkeypatch.setattr(missing_servers, "ANSWER_S", 30)
+    monkeypatch.setattr(status_probe, "ANSWER_S", 30)
 
 
 @pytest.mark.parametrize("had_tls", [False, True])
@@ -49,7 +49,7 @@ def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch, has_keys):
     """Another vendor's server must not hold up a new triad."""
-    monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [server.port])
+    monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [server.port])
     keys = server.license.with_name("keys")
     keys.write_text("0123456789abcdef")
     server.start(*(["--access-keys", keys] if has_keys else []))
@@ -78,7 +78,7 @@ def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
     key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
     server.license.write_text(server.license.read_text().replace("\n", f" KEY={key}\n", 1))
     server.start("--server-key", tmp_path / "keys" / "server.pem")
-    [found] = asyncio.run(status_request.ask_servers([server.servername], has_tls=False))
+    [found] = asyncio.run(status_probe.ask_servers([server.servername], has_tls=False))
     assert (found.hostid, found.key) == ("ANY", key)
 
 
@@ -98,7 +98,7 @@ def held(server, tmp_path):
 
 def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypatch):
     """It answers no question about its usage."""
-    monkeypatch.setattr(absent_servers, "DEFAULT_PORTS", [held.port])
+    monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [held.port])
     for found in asked(held.port), asked(None):
         assert (found.holding_back, found.singles) == ({"old"}, set())
     assert asked(None, features=["G"]).holding_back == set()

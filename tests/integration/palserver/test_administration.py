@@ -171,7 +171,7 @@ def test_a_year_passes(server):
     """Logs rotate, old history goes, and so does a borrowed seat."""
     server.start("--ttl", 1, ahead_s=0).take(user="early", for_s=DAY_S)
     server.execute("import logging; logging.root.handlers[0].maxBytes = 200")
-    server.execute("palserver.state.debug_log.LIMIT_BYTES = 200; ahead_s += 2 * 86_400")
+    server.execute("palserver.state_dir.debug_log.LIMIT_BYTES = 200; ahead_s += 2 * 86_400")
     server.wait_for_log('IN: "F" early')
     for _ in range(36):
         server.execute(f"ahead_s += {10 * DAY_S}")

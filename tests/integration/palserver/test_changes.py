@@ -164,7 +164,7 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
 
 
 def test_check_takes_no_lock_that_a_starting_server_needs(server, command, monkeypatch):
-    monkeypatch.setattr("palserver.site.license_lock._lock", lock := Mock())
+    monkeypatch.setattr("palserver.config.host.license_lock._lock", lock := Mock())
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
     assert command("check", "--config", ini)[0] == 0
     lock.assert_not_called()
@@ -259,7 +259,7 @@ def test_a_working_service_is_not_touched_for_one_that_cannot_start(
     (closed := server.license.with_name("private")).mkdir(mode=0o700)
     (ini := closed / "palserver.ini").write_text("[palserver]\n")
     monkeypatch.setattr(
-        "palserver.site.machine.resolve_local_addresses", lambda h: [h] * (h == HOST)
+        "palserver.config.host.machine.resolve_local_addresses", lambda h: [h] * (h == HOST)
     )
     with socket.create_server((HOST, 0)) as taken:
         flags, cause = {

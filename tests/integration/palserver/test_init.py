@@ -12,10 +12,10 @@ from palclient import ConfigError, PalError, checkout
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.machine import EthernetHostId, machine_ids
 from palserver.cli import init, main
+from palserver.config.files.loader import read_files, with_defaults
+from palserver.config.host import machine
+from palserver.config.settings import Settings
 from palserver.install import account, systemd
-from palserver.site import machine
-from palserver.site.loaded_files import read_files, with_defaults
-from palserver.site.settings import Settings
 from tests.support.privileges import open_folder
 from tests.support.processes import LIMIT_S
 from tests.support.servers import HOST

@@ -6,9 +6,9 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from palserver.config.host import address_monitor, machine
+from palserver.config.settings import Settings
 from palserver.process import Server
-from palserver.site import late_addresses, machine
-from palserver.site.settings import Settings
 from tests.support.etcd.cluster import free_port
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.servers import HOST, Wire
@@ -23,7 +23,7 @@ def addresses(monkeypatch):
     """What the name ``lic1`` stands for at the moment."""
     found = []
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _host: list(found))
-    monkeypatch.setattr(late_addresses, "SOON_S", 0.05)
+    monkeypatch.setattr(address_monitor, "SOON_S", 0.05)
     return found
 
 

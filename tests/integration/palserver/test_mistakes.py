@@ -16,11 +16,11 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, write_key
 from palserver import cli as server_cli
 from palserver.cli import run
+from palserver.config.files.loader import read_files
+from palserver.config.host import machine
+from palserver.config.settings import Settings
 from palserver.process import Server
-from palserver.site import machine
-from palserver.site.loaded_files import read_files
-from palserver.site.settings import Settings
-from palserver.state.admin_channel import send_command
+from palserver.state_dir.admin_channel import send_command
 from palserver.store.seat_file import SeatFile
 from tests.support.licenses import signed
 from tests.support.privileges import as_nobody, open_folder
@@ -401,7 +401,9 @@ def test_a_service_runs_as_an_account_of_a_domain(command):
 def test_a_failure_in_reading_the_disk_does_not_end_the_server(tmp_path):
     """It is a warning, and the log has its traceback."""
     with PalServer(tmp_path) as server:
-        server.start(ahead_s=0).execute("palserver.site.license_sources.validate_files = None")
+        server.start(ahead_s=0).execute(
+            "palserver.config.files.license_sources.validate_files = None"
+        )
         server.write_license(F="permanent 4")
         wait_until(lambda: "cannot be read: TypeError" in warnings(server), "the warning")
         assert (server.take().status, server.pool()["total"]) == (201, 3)

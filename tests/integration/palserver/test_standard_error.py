@@ -8,7 +8,7 @@ import uuid
 
 import pytest
 
-from palserver.state import standard_error
+from palserver.state_dir import stderr_writer
 from tests.support.processes import LIMIT_S, clean_environment, wait_until
 
 pytestmark = pytest.mark.real
@@ -37,13 +37,13 @@ def test_seats_are_granted_while_standard_error_is_full(server):
 
 def test_lines_that_were_left_out_are_counted(monkeypatch):
     """The others keep their order."""
-    monkeypatch.setattr(standard_error, "LIMIT_CHARACTERS", 10_000)
-    monkeypatch.setattr(standard_error, "CLOSING_S", LIMIT_S)
+    monkeypatch.setattr(stderr_writer, "LIMIT_CHARACTERS", 10_000)
+    monkeypatch.setattr(stderr_writer, "CLOSING_S", LIMIT_S)
     lines = [f"{number:06} {'é' * 99}\n" for number in range(2_000)]
     seen = []
     ends = os.pipe()
     with open(ends[0], encoding="utf-8") as reader, open(ends[1], "w", encoding="utf-8") as writer:
-        output = standard_error.StandardError(writer)
+        output = stderr_writer.StandardError(writer)
         for line in lines:
             output.write(line)
         reading = threading.Thread(target=lambda: [seen.append(line) for line in reader])

@@ -17,11 +17,11 @@ import trustme
 from palclient import Client, cli
 from palclient.licenses.file.signing import read_key
 from palserver import cli as server_cli
+from palserver.config.host import machine
+from palserver.config.settings import Settings
 from palserver.install import systemd
 from palserver.process import Server
-from palserver.site import machine
-from palserver.site.settings import Settings
-from palserver.state import state_folder
+from palserver.state_dir import directory
 from tests.support.processes import LIMIT_S
 from tests.support.servers import HOST, PalServer, palserver
 from tests.support.systems import is_private, needs_linux, needs_posix
@@ -217,12 +217,12 @@ def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, 
     """The administrator's own folder is left from a server that was killed."""
     with PalServer(tmp_path / "trial") as trial:
         trial.start()
-    monkeypatch.setattr(state_folder, "find_state_directory", lambda _: trial.state)
-    monkeypatch.setattr(state_folder, "SERVICE_FOLDER", server.state)
+    monkeypatch.setattr(directory, "find_state_directory", lambda _: trial.state)
+    monkeypatch.setattr(directory, "SERVICE_FOLDER", server.state)
     server.start()
     assert server_cli.main(["reread"]) == 0
     assert str(server.license) in capsys.readouterr().out
-    assert state_folder.default_state_dir() == trial.state
+    assert directory.default_state_dir() == trial.state
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")

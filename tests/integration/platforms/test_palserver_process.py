@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from palserver.state import admin_channel
+from palserver.state_dir import admin_channel
 from tests.support.faulty_servers import LINGER
 from tests.support.processes import LIMIT_S
 from tests.support.servers import HOST, PalServer

@@ -10,7 +10,7 @@ import pytest
 
 from fakeserver.http import ports
 from palclient import read_license_file
-from palserver.site import machine
+from palserver.config.host import machine
 from tests.support import servers
 from tests.support.ports import free_ports
 from tests.support.systems import needs_linux
@@ -57,7 +57,7 @@ def test_palserver_keeps_the_port_and_warns(candidates, index, is_explicit):
 
 @pytest.mark.real
 def test_the_warning_appears_in_the_log_and_the_status(tmp_path, monkeypatch):
-    patch = "import palserver.site.machine as m; m.would_shadow_listener = lambda *_: True\n"
+    patch = "import palserver.config.host.machine as m; m.would_shadow_listener = lambda *_: True\n"
     monkeypatch.setattr(servers, "CONTROLLED", patch + servers.CONTROLLED)
     with servers.PalServer(tmp_path) as server:
         warning = f"Port {server.port} is also used by another server"

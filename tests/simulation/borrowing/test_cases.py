@@ -16,7 +16,7 @@ from palclient.client.sources.borrowed import files
 from palclient.client.sources.selector import LicenseSourceSelector
 from palclient.core.flow import FlowStep
 from palclient.values import replace
-from palserver.licensing import checkouts
+from palserver.licensing.handlers import checkouts
 from tests.support.virtual.borrowing import (  # noqa: F401 - fixtures
     HOUR_S,
     desk,

@@ -3,9 +3,9 @@
 from base64 import b64decode
 
 from palserver.model.seats import FRESH
-from palserver.triad.lineage import TABLE
-from palserver.triad.rows import HELD, StoredTable
-from palserver.triad.session import MASTER
+from palserver.triad.election.session import MASTER
+from palserver.triad.replication.lineage import TABLE
+from palserver.triad.replication.rows import HELD, StoredTable
 from tests.simulation.etcd_triad.faults import PREFIX
 from tests.simulation.fake_triad import checks
 

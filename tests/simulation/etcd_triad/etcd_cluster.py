@@ -8,7 +8,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
-from palserver.triad.gateway import EtcdError
+from palserver.triad.etcd.gateway import EtcdError
 from tests.simulation.etcd_triad.etcd_state import State
 
 MEMBERS = ("etcd0", "etcd1", "etcd2")

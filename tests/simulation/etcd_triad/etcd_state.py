@@ -7,7 +7,7 @@ from base64 import b64decode
 from functools import lru_cache
 from typing import NamedTuple
 
-from palserver.triad.gateway import EtcdError
+from palserver.triad.etcd.gateway import EtcdError
 
 OPERATIONS_LIMIT = 128
 REQUEST_LIMIT_BYTES = 1536 * 1024

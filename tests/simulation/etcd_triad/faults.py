@@ -5,7 +5,7 @@
 
 from functools import partial
 
-from palserver.triad.session import MASTER
+from palserver.triad.election.session import MASTER
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.fake_triad.history import FAULTS as OF_THE_FAKE
 

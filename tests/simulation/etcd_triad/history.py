@@ -79,8 +79,8 @@ def _isolated(world, seed):
     )
     with (
         patch("secrets.token_hex", lambda size: tokens.randbytes(size).hex()),
-        patch("palserver.serving.node.TICK_S", TICK_S),
-        patch("palserver.triad.etcd.Gateway", lambda _tls: None),
+        patch("palserver.node.node.TICK_S", TICK_S),
+        patch("palserver.triad.etcd.client.Gateway", lambda _tls: None),
         patch.multiple(log, handlers=[handler], propagate=False, disabled=world.trace is None),
     ):
         yield

@@ -8,10 +8,10 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from palserver.licensing import service
-from palserver.triad import replica
-from palserver.triad.election import Election
-from palserver.triad.lineage import LAST_WRITE
-from palserver.triad.session import MASTER, EtcdSession
+from palserver.triad.election.elector import Election
+from palserver.triad.election.session import MASTER, EtcdSession
+from palserver.triad.replication import replica
+from palserver.triad.replication.lineage import LAST_WRITE
 from tests.simulation.etcd_triad.history import play
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.servers import VirtualServer

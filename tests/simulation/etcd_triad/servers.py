@@ -10,8 +10,8 @@ from types import SimpleNamespace
 from fakeserver.model.events import Answer, ReportLine
 from palclient.errors import PalError
 from palserver import clock, process
+from palserver.config.settings import Settings
 from palserver.model.requests import Checkout, ClientCall, Status
-from palserver.site.settings import Settings
 from palserver.wire import codec
 from tests.simulation.etcd_triad.etcd_cluster import URLS, VirtualGateway
 from tests.simulation.etcd_triad.loop import VirtualLoop

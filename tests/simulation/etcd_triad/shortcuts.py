@@ -4,10 +4,10 @@ from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from unittest.mock import patch
 
-from palserver.serving.node import Node
-from palserver.triad.etcd import Etcd
-from palserver.triad.lineage import LAST_WRITE, META, Lineage
-from palserver.triad.roster import Presence
+from palserver.node.node import Node
+from palserver.triad.election.roster import Presence
+from palserver.triad.etcd.client import Etcd
+from palserver.triad.replication.lineage import LAST_WRITE, META, Lineage
 from palserver.triad.store import EtcdStore
 from tests.simulation.fake_triad.shortcuts import values_for_bytes
 

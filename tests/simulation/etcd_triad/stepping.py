@@ -3,7 +3,7 @@
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
-from palserver.triad import readiness
+from palserver.triad.election import readiness
 from tests.simulation.etcd_triad.etcd_cluster import URLS
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES

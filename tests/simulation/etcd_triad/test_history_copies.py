@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from palserver.history.report import gather
-from palserver.history.tally import Row, local_day
-from palserver.triad import history_copies
+from palserver.history.usage_counter import Row, local_day
+from palserver.triad.history import backup
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.clients import WALL_S
@@ -122,7 +122,7 @@ def test_a_file_that_was_moved_away_is_counted_once(site):
 
 def test_an_earlier_history_is_copied_whole_and_reads_as_the_original(site, monkeypatch):
     """In several parts a day, for any period, and for no more days than are kept."""
-    monkeypatch.setattr(history_copies, "PART_ROWS", 2)
+    monkeypatch.setattr(backup, "PART_ROWS", 2)
     days = [(local_day(WALL_S) - timedelta(days=back)).isoformat() for back in range(1, 420)]
     rows = [
         Row(day, "OLD", user, back % 7, 0, 60.0 * back, back, 2, 1, 0)

@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from palserver.config.changes.comparison import Served
+from palserver.config.split_brain.startup_gate import LINGER_S
 from palserver.model.requests import Checkout, ClientCall
 from palserver.process import read_site
-from palserver.site.changes import Served
-from palserver.site.former_servers import LINGER_S
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.servers import VirtualServer
@@ -209,7 +209,9 @@ def test_partners_that_come_back_never_call_the_lone_server_down():
 
 def test_check_says_why_a_waiting_partner_would_not_serve(monkeypatch):
     """Unless its new license replaces the lone server, which is then asked as a former server."""
-    monkeypatch.setattr("palserver.site.status_request.ask_servers", AsyncMock(return_value=[]))
+    monkeypatch.setattr(
+        "palserver.config.split_brain.status_probe.ask_servers", AsyncMock(return_value=[])
+    )
     with serving() as history:
         lone, partners = split(history, 1)
         for server in partners:

@@ -3,7 +3,7 @@
 import asyncio
 from unittest.mock import AsyncMock
 
-from palserver.triad.relay import ANSWER_S
+from palserver.triad.admin.relay import ANSWER_S
 from tests.simulation.etcd_triad.stepping import serving, wait
 
 

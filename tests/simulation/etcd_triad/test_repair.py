@@ -2,7 +2,7 @@
 
 import pytest
 
-from palserver.triad.clocks import PRECISION_S, REPEAT_S
+from palserver.triad.monitoring.clock_exchange import PRECISION_S, REPEAT_S
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.history import FEATURE

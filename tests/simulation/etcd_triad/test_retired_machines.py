@@ -7,9 +7,9 @@ from itertools import count
 
 import pytest
 
+from palserver.config.split_brain import status_probe
+from palserver.config.split_brain.startup_gate import LINGER_S
 from palserver.model.requests import Checkout, ClientCall
-from palserver.site import status_request
-from palserver.site.former_servers import LINGER_S
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.servers import HOST, PORTS, VirtualServer
 from tests.simulation.etcd_triad.stepping import run_until, status, unstarted, wait, warnings
@@ -43,7 +43,7 @@ class Machines(dict):
             if (address := f"{server.port}@{HOST}") in addresses:
                 with suppress(OSError):
                     _, reply = await server._look_at(server, server.port)
-                    found.append(status_request.read_status(address, reply))
+                    found.append(status_probe.read_status(address, reply))
         return found
 
     def install(self, names, word, hostid="ANY"):
@@ -116,7 +116,7 @@ class Machines(dict):
 def site(monkeypatch):
     with unstarted() as history:
         machines = Machines(history, history.nodes[0].state_dir.parents[1] / "spare")
-        monkeypatch.setattr(status_request, "ask_servers", machines.ask)
+        monkeypatch.setattr(status_probe, "ask_servers", machines.ask)
         yield machines
 
 
@@ -278,7 +278,7 @@ def test_a_triad_ignores_only_an_unrelated_server_at_a_members_address(
     site, monkeypatch, hostid, has_new_folder, is_unrelated
 ):
     owned = ["0000000a", "0000000b"]
-    monkeypatch.setattr("palserver.site.loaded_files.get_local_hostids", lambda _: owned)
+    monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: owned)
     site.set_up("abc", "0000000a")
     site.stop("abc")
     if has_new_folder:

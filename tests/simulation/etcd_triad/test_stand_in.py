@@ -2,7 +2,7 @@
 
 import pytest
 
-from palserver.triad.etcd import Etcd
+from palserver.triad.etcd.client import Etcd
 from tests.simulation.etcd_triad.etcd_cluster import URLS, Cluster, VirtualGateway
 from tests.simulation.etcd_triad.loop import VirtualLoop
 from tests.simulation.fake_triad.world import Clock, World

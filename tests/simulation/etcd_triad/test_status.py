@@ -3,8 +3,8 @@
 import pytest
 
 from palserver.model.requests import Checkout, ClientCall
-from palserver.triad import readiness
-from palserver.triad.conditions import heard_conditions
+from palserver.triad.election import readiness
+from palserver.triad.health_exchange import heard_conditions
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.stepping import (
     WHOLE,

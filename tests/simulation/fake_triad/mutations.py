@@ -33,13 +33,14 @@ from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.licenses.file.signing import SignatureStatus
 from palclient.transport import signed
-from palserver.licensing import allocation, term_state
-from palserver.licensing.checkouts import Checkouts
-from palserver.licensing.queue import WaitQueue
-from palserver.licensing.sharing import Groups
+from palserver.licensing import term_state
+from palserver.licensing.allocation import allocator
+from palserver.licensing.handlers.checkouts import Checkouts
 from palserver.licensing.term_state import TermState
+from palserver.licensing.tracking.queue import WaitQueue
+from palserver.licensing.tracking.sharing import Groups
 from palserver.model import seats, timing
-from palserver.model.parking import ParkedRequests
+from palserver.model.long_poll import ParkedRequests
 from palserver.model.seats import DeadId, Grant, Record, Table
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.wire import guard
@@ -725,7 +726,7 @@ _ALL = (
     ),
     Mutation(
         rule="first come, first served",
-        off=_attribute(allocation.Allocator, "_queued_ahead", lambda *_: ()),
+        off=_attribute(allocator.Allocator, "_queued_ahead", lambda *_: ()),
         directed="line",
     ),
     Mutation(
@@ -876,7 +877,7 @@ _ALL = (
     ),
     Mutation(
         rule="B4 a new master, too, keeps BORROW_LOWWATER seats for the network",
-        off=_attribute(allocation, "below_lowwater", lambda *_: None),
+        off=_attribute(allocator, "below_lowwater", lambda *_: None),
         directed="low water",
     ),
     Mutation(

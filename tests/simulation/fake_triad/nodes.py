@@ -39,8 +39,8 @@ from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.table_log import LogEntry, TableLog
 from fakeserver.node.node import Node
 from fakeserver.runtime import driver
-from palserver.licensing.queue import is_place
-from palserver.licensing.sharing import is_sharer
+from palserver.licensing.tracking.queue import is_place
+from palserver.licensing.tracking.sharing import is_sharer
 from palserver.model import seats
 from palserver.model.requests import Checkout, ClientCall
 from palserver.wire import codec

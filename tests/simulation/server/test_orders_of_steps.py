@@ -10,10 +10,10 @@ from itertools import permutations
 
 import pytest
 
-from palserver.site import former_servers
-from palserver.site.former_servers import LINGER_S, Hold, Status
-from palserver.site.server_memory import Line, ServerMemory
-from palserver.triad.lone_servers import LoneServers
+from palserver.config.split_brain import startup_gate
+from palserver.config.split_brain.server_history import Line, ServerMemory
+from palserver.config.split_brain.startup_gate import LINGER_S, Hold, Status
+from palserver.triad.election.split_brain import LoneServers
 
 SETTLE_S = int(LINGER_S) + 8
 STEP_S = 3
@@ -22,8 +22,8 @@ STEP_S = 3
 @pytest.fixture(autouse=True)
 def _cache_name_comparisons(monkeypatch):
     """The same five names are compared hundreds of thousands of times."""
-    is_among = cache(former_servers.is_among)
-    monkeypatch.setattr(former_servers, "is_among", lambda name, names: is_among(name, (*names,)))
+    is_among = cache(startup_gate.is_among)
+    monkeypatch.setattr(startup_gate, "is_among", lambda name, names: is_among(name, (*names,)))
 
 
 class Machine:

@@ -14,7 +14,7 @@ from itertools import count, islice
 
 import httpx
 
-from palserver.triad.member_config import ELECTION_MS
+from palserver.triad.etcd.member_config import ELECTION_MS
 from tests.support.processes import ROOT, clean_environment, wait_until
 
 HOST = "127.0.0.1"

@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 import pytest
 
-from palserver.triad.etcd import OUT_OF_RANGE, Entry, EtcdError, raft_term_of, revision_of
+from palserver.triad.etcd.client import OUT_OF_RANGE, Entry, EtcdError, raft_term_of, revision_of
 
 
 async def put(etcd, **values):

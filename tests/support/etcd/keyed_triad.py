@@ -9,8 +9,8 @@ import httpx
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import read_key
 from palserver.cli import main
-from palserver.site.tls import use_chain
-from palserver.triad.key_certificates import derive
+from palserver.config.files.tls import use_chain
+from palserver.triad.etcd.key_certificates import derive
 from tests.support.etcd.embedded import OwnTriad
 from tests.support.etcd.triad import LIMIT_S
 from tests.support.processes import wait_until

@@ -43,4 +43,4 @@ def _nobody_answers(monkeypatch):
     async def ask(_addresses, **_):
         return []
 
-    monkeypatch.setattr("palserver.site.status_request.ask_servers", ask)
+    monkeypatch.setattr("palserver.config.split_brain.status_probe.ask_servers", ask)

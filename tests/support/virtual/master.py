@@ -4,8 +4,8 @@ import json
 from datetime import UTC, datetime
 
 from palclient import read_license_file, read_options_file
-from palserver.licensing.option_rules import rules_of
-from palserver.licensing.served_lines import licensed_lines
+from palserver.licensing.rules.option_rules import rules_of
+from palserver.licensing.rules.pool_lines import licensed_lines
 from palserver.licensing.service import LicenseService
 from palserver.model.node_config import NodeConfig
 from palserver.model.record_codec import records_from_json, records_to_json

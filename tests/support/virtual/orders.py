@@ -5,8 +5,8 @@ from datetime import date
 
 from palclient import read_license_file, read_options_file
 from palclient.licenses.validation import validate_files
-from palserver.licensing.option_rules import rules_of
-from palserver.licensing.served_lines import licensed_lines
+from palserver.licensing.rules.option_rules import rules_of
+from palserver.licensing.rules.pool_lines import licensed_lines
 from tests.support.virtual.master import HEAD, Master
 
 

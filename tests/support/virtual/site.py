@@ -7,13 +7,13 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 from palserver import clock
+from palserver.config.files.loader import read_files
+from palserver.config.host.license_lock import LicenseLock
+from palserver.config.settings import Settings
 from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
 from palserver.process import _open_node
-from palserver.site.license_lock import LicenseLock
-from palserver.site.loaded_files import read_files
-from palserver.site.settings import Settings
-from palserver.state.debug_log import DebugLog
+from palserver.state_dir.debug_log import DebugLog
 
 HOUR_S, DAY_S = 3600.0, 86_400.0
 START_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()

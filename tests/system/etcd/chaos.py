@@ -41,7 +41,7 @@ VICTIMS = (
 WITHOUT_FENCING = """
 import sys
 from palserver.cli import main
-from palserver.triad.replica import Replica
+from palserver.triad.replication.replica import Replica
 from palserver.triad.store import EtcdStore
 
 async def commit(self, rows, last, fence):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from palserver.triad.etcd import Etcd
+from palserver.triad.etcd.client import Etcd
 from tests.support.etcd.contract import *  # noqa: F403
 
 

@@ -8,12 +8,12 @@ from contextlib import closing
 import pytest
 
 from palserver.model.seats import DeadId, Version
-from palserver.triad.etcd import Etcd, EtcdError
-from palserver.triad.lineage import Lineage
-from palserver.triad.local_copy import LocalCopy
-from palserver.triad.replica import Replica
-from palserver.triad.rows import StoredTable
-from palserver.triad.session import MASTER, EtcdSession
+from palserver.triad.election.session import MASTER, EtcdSession
+from palserver.triad.etcd.client import Etcd, EtcdError
+from palserver.triad.replication.lineage import Lineage
+from palserver.triad.replication.local_copy import LocalCopy
+from palserver.triad.replication.replica import Replica
+from palserver.triad.replication.rows import StoredTable
 from tests.support.etcd.cluster import Cluster, encoded
 from tests.support.etcd.relays import Relays
 from tests.support.etcd.triad import Triad, assert_doctor_says

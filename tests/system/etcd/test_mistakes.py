@@ -7,7 +7,7 @@ from datetime import timedelta
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from palserver.triad import certificates
+from palserver.triad.etcd import certificates
 from tests.support.etcd.cluster import ETCD, HOST, Program, free_port
 from tests.support.etcd.triad import LIMIT_S, Triad, assert_kept
 from tests.support.processes import wait_until

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from palserver.model.roles import ROLES
-from palserver.triad.health import TWO_LOST
+from palserver.triad.etcd.health import TWO_LOST
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.keyed_triad import KeyTriad, wait_for_warning
 from tests.support.etcd.triad import LIMIT_S, assert_kept

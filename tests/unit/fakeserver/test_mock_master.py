@@ -14,7 +14,7 @@ import pytest
 import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, SeatsTaken
-from palserver.licensing.usage_report import PAGE_LIMIT
+from palserver.licensing.handlers.usage_report import PAGE_LIMIT
 
 SERVERS = "27000@a,27001@b,27002@c"
 FIRST, SECOND, THIRD = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))

@@ -17,7 +17,7 @@ import pytest
 from palclient import atomic_write, checkout, install_license
 from palclient.atomic_write import create_file, ensure_writable, replace_file
 from palclient.file_in_use import RETRY_DELAYS_S, is_locked
-from palserver.state.json_file import write_json
+from palserver.state_dir.json_file import write_json
 from tests.support.privileges import as_nobody, give_away, open_folder, room_for
 from tests.support.systems import needs_linux, needs_posix
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from palserver.site import tls
+from palserver.config.files import tls
 from palserver.triad.configuration import read_tls
 from tests.support.systems import needs_linux, needs_posix
 from tools.bundle.__main__ import check_glibc, find_etcd, write_zip

@@ -10,8 +10,8 @@ from fakeserver.consensus.failure_detector import (
     detector_at_start,
 )
 from fakeserver.model.peer_messages import Heartbeat
-from palserver.licensing.queue import WaitQueue
-from palserver.model.parking import MasterHint, ParkedRequests
+from palserver.licensing.tracking.queue import WaitQueue
+from palserver.model.long_poll import MasterHint, ParkedRequests
 from palserver.model.requests import Checkout, ClientCall
 from palserver.model.roles import Role
 from tests.support.virtual_triad import (

@@ -8,7 +8,7 @@ from fakeserver.model.events import Answer, Effect, Event
 from fakeserver.model.roles import OTHER_ROLES
 from fakeserver.node.node import SERVED_AT_ONCE
 from palserver.model.limits import PARK_LIMIT_S
-from palserver.model.parking import CALLS_LIMIT, MasterHint, ParkedRequests
+from palserver.model.long_poll import CALLS_LIMIT, MasterHint, ParkedRequests
 from palserver.model.requests import Checkout, ClientCall, Renew, Usage
 from tests.support.virtual_triad import (
     FAILOVER_S,

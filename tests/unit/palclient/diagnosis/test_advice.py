@@ -9,8 +9,8 @@ from palclient.cli.status import _explain_no_master, _print_status
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.models import TriadStatus
-from palserver.model.parking import MasterHint
-from palserver.serving.master import READ_ONLY
+from palserver.model.long_poll import MasterHint
+from palserver.node.master import READ_ONLY
 from tests.support.virtual.scripted_triad import (
     SERVERS,
     Part,

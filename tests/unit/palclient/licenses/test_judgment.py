@@ -10,7 +10,7 @@ from palclient.licenses.file.checks import check_expiry
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, new_key
 from palclient.licenses.validation import validate_files
-from palserver.licensing.served_lines import licensed_lines
+from palserver.licensing.rules.pool_lines import licensed_lines
 from tests.support.licenses import signed
 
 KEY = new_key()

@@ -11,7 +11,7 @@ from palclient import cli
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, read_key, write_key
 from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
-from palserver.site.tls import load_certificate
+from palserver.config.files.tls import load_certificate
 
 FORMS = {
     "plain": str.encode,

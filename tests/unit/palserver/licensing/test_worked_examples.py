@@ -6,9 +6,10 @@ from dataclasses import replace
 import pytest
 
 from palclient.licenses.options import addresses, names
-from palserver.licensing import reservations, seat_choice, served_lines
-from palserver.licensing.free_seats import FreeSeats
-from palserver.licensing.seat_choice import SeatChoice
+from palserver.licensing.allocation import seat_selector
+from palserver.licensing.allocation.free_seats import FreeSeats
+from palserver.licensing.allocation.seat_selector import SeatChoice
+from palserver.licensing.rules import pool_lines, reservations
 from palserver.model.license_lines import LicensedLine, all_spans
 from palserver.model.requests import Checkout
 from tests.support.virtual.master import DAY_S, Master
@@ -28,7 +29,7 @@ def count_free(master, version):
     return free_seats.offer(Checkout(id="x", feature="A", version=version, count=1, holder={})).free
 
 
-@pytest.mark.parametrize("module", [addresses, names, reservations, seat_choice, served_lines])
+@pytest.mark.parametrize("module", [addresses, names, reservations, seat_selector, pool_lines])
 def test_the_doctests_run(module):
     tried = doctest.testmod(module)
     assert (tried.failed, tried.attempted > 0) == (0, True)

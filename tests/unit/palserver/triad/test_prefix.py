@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from palserver.triad import prefix
-from palserver.triad.etcd import PERMISSION_DENIED, Entry, EtcdError
-from palserver.triad.lineage import META, Lineage, TableMeta, WriteId
+from palserver.triad.election.roster import Presence, Roster
+from palserver.triad.election.session import SERVERS as PRESENT
+from palserver.triad.etcd.client import PERMISSION_DENIED, Entry, EtcdError
 from palserver.triad.prefix import MEMORY, Evidence, PrefixFinder
-from palserver.triad.roster import Presence, Roster
-from palserver.triad.session import SERVERS as PRESENT
+from palserver.triad.replication.lineage import META, Lineage, TableMeta, WriteId
 
 SERVERS = ["27000@a", "27000@b", "27000@c"]
 OLD, NEW = "/palserver/old/", "/palserver/new/"

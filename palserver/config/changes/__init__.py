@@ -1,0 +1,1 @@
+"""Compare two configurations, and assess the impact on seats and clients."""

@@ -1,0 +1,1 @@
+"""Load and validate the license, options, key and certificate files."""

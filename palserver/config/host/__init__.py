@@ -1,0 +1,1 @@
+"""This machine's SERVER line, listening addresses and license lock."""

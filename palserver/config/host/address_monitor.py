@@ -1,0 +1,67 @@
+"""Listen on addresses that the machine gets after the server has started, as from DHCP at boot."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import suppress
+
+from palclient.errors import ConfigError
+from palclient.licenses.file.server_lines import ServerLine
+from palserver import clock
+from palserver.config.host import machine
+from palserver.model.addresses import is_loopback, named
+
+SOON_S = 2.0
+BOOT_S = 300.0
+"""For this long after its start, a server looks for new addresses of its host every `SOON_S`."""
+
+LATER_S = 60.0
+
+log = logging.getLogger("palserver")
+
+
+async def wait_for_address(
+    server: ServerLine, wanted: str | None, stop: asyncio.Event, on_wait: Callable[[], None]
+) -> None:
+    """Wait until this machine has an address to listen on, or until ``stop`` is set.
+
+    ``wanted`` is the value of ``--listen``. ``on_wait`` is called once, if there is no address yet.
+    """
+    host, _ = machine.find_place(server, wanted)
+    is_waiting = False
+    while not stop.is_set():
+        try:
+            await asyncio.to_thread(machine.find_addresses, server, wanted)
+        except ConfigError:
+            if not is_waiting:
+                is_waiting = True
+                log.warning("%s is no address of this machine yet. Waiting for it.", host)
+                on_wait()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(stop.wait(), SOON_S)
+        else:
+            return
+
+
+async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIterator[socket.socket]:
+    """Keep looking up ``host``, and yield a listening socket for each new address that it gets.
+
+    Only addresses of this machine count. ``bound`` has the addresses that have a socket already.
+    """
+    known = set(bound)
+    began_at = clock.elapsed_s()
+    while host not in known and not is_loopback(host):
+        await asyncio.sleep(SOON_S if clock.elapsed_s() < began_at + BOOT_S else LATER_S)
+        for address in await asyncio.to_thread(machine.resolve_local_addresses, host):
+            try:
+                sock = None if address in known else machine.bind(address, port)
+            except OSError:
+                # Windows refuses an address until it has checked that no other machine has it.
+                continue
+            if sock:
+                known.add(address)
+                log.info("Now also listening on %s.", named((address, port)))
+                yield sock

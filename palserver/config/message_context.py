@@ -1,0 +1,65 @@
+"""Adapt warnings and errors to the way in which a server is set up.
+
+Messages name a setting by its command-line flag, such as ``--listen``. When the server has a
+settings file, they are reworded to name the setting as it is written there, such as ``listen``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from palclient.errors import PalError
+from palclient.platforms.ownership import get_current_account
+from palserver.config.settings import Settings
+
+# A flag between backticks belongs to a command. A value is a placeholder, a number or a role.
+_FLAG = re.compile(
+    r"`[^`]*`|(?<![^\s(])--(?P<key>[a-z][a-z-]*)"
+    r"(?: (?P<value>[A-Z]{3,}(?:,[A-Z]+)*\b|\d+(?:\.\d+)*|primary|secondary|tertiary))?"
+)
+
+
+def name_keys(text: str, settings: Settings) -> str:
+    """Reword a message so that it names lines of the settings file instead of command-line flags.
+
+    For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". The message
+    is unchanged if the server has no settings file.
+    """
+    if not settings.config:
+        return text
+    flags = [each for each in _FLAG.finditer(text) if settings.is_of_file(each["key"] or "")]
+    place = f" in {settings.config.name}"
+    for flag in reversed(flags):
+        setting = " = ".join(filter(None, flag.groups()))
+        text = f"{text[: flag.start()]}{setting}{place}{text[flag.end() :]}"
+        place = ""
+    return text
+
+
+@contextmanager
+def fitting_errors(settings: Settings) -> Iterator[None]:
+    """A context manager that rewords a PalError from its block to fit the server's setup.
+
+    When the server has a settings file, a flag such as ``--listen`` in the text becomes "listen in
+    palserver.ini". If a permission was denied, the text also gets the name of the account under
+    which the server runs. The error is then raised again.
+    """
+    try:
+        yield
+    except PalError as error:
+        message = name_keys(error.message, settings)
+        # An administrator can read the file, and does not see why the service cannot.
+        if (
+            _is_denied(error)
+            and (who := f" The account is {get_current_account()}.") not in message
+        ):
+            message += who
+        error.args = (message,)
+        error.advice = name_keys(error.advice, settings)
+        raise
+
+
+def _is_denied(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, PermissionError) or _is_denied(error.__cause__))

@@ -1,0 +1,1 @@
+"""Prevent a server from granting the same seats as the servers that it replaces."""

@@ -1,0 +1,1 @@
+"""Select the seats for a checkout, and plan the records to store."""

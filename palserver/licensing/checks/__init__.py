@@ -1,0 +1,1 @@
+"""Checks that run on license and options files before they take effect."""

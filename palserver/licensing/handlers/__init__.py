@@ -1,0 +1,1 @@
+"""Handlers for checkout, renewal, check-in and usage requests."""

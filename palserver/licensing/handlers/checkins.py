@@ -1,0 +1,66 @@
+"""Decide on a client's request to return seats, or to give up places in a queue."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from palserver.licensing.decision import BACKLOG_LIMIT, BUSY, Decision
+from palserver.licensing.term_state import TermState
+from palserver.licensing.tracking.sharing import SUITE_PREFIX
+from palserver.model.problems import Outcome
+from palserver.model.requests import Return
+from palserver.model.seats import DeadId
+
+
+def decide_return(state: TermState, request: Return, now: float) -> Decision:
+    """Free the seats of the checkouts that a client returns, and record each id as returned.
+
+    An unknown id is recorded too, because a return can overtake its checkout on the network.
+    Without the record, the late checkout would get seats that no program uses.
+    """
+    version = state.write_log.next_version
+    results: dict[str, bool] = {}
+    needs_op = 0
+    ids = tuple(dict.fromkeys(request.ids))
+    returnable = _returnable(state, ids)
+    records, usage = state.release(returnable, now)
+    if request.idle:
+        # IDLE is set afterwards: `release` lets no seat linger if it is given a reason.
+        idle = request.idle | {SUITE_PREFIX + each for each in request.idle}
+        usage = [replace(e, reason="IDLE") if e.checkout.id in idle else e for e in usage]
+    for checkout_id in returnable:
+        seat = state.table.holding(checkout_id)
+        dead = state.table.dead(checkout_id)
+        results[checkout_id] = seat is not None
+        freed, left = state.leave_queue(checkout_id, "GIVEN UP")
+        records += freed
+        usage += left
+        if dead is not None:
+            needs_op = max(needs_op, state.op_of(dead))
+            continue
+        records.append(DeadId(id=checkout_id, version=version))
+    if len(results) < len(ids):
+        reply = replace(BUSY, body={**BUSY.body, "may_have_acted": True})
+    elif request.single:
+        reply = Outcome(status=200, body={"returned": results[ids[0]]})
+    else:
+        reply = Outcome(status=200, body={"results": results})
+    return state.decision(reply, records, usage, needs_op)
+
+
+def _returnable(state: TermState, ids: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the first checkout ``ids`` of a return, as many as the master can handle now.
+
+    Usually that is all of them. But each freed seat is one more record to store, and the master may
+    be behind with storing. Once `BACKLOG_LIMIT` records are waiting, the result stops before the
+    next checkout that has more than one seat. The client must send the remaining ids again.
+    """
+    backlog = 0
+    for index, checkout_id in enumerate(ids):
+        seat = state.table.holding(checkout_id)
+        if seat and seat.grant and seat.grant.count > 1:
+            backlog = backlog or state.write_log.unconfirmed_records()
+            if backlog >= BACKLOG_LIMIT:
+                return ids[:index]
+            backlog += seat.grant.count
+    return ids

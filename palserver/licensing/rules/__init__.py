@@ -1,0 +1,1 @@
+"""What the license and options files allow."""

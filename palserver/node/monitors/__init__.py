@@ -1,0 +1,1 @@
+"""Monitors that warn about configuration changes and previous servers."""

@@ -1,0 +1,1 @@
+"""Admin commands that apply to all three servers."""

@@ -1,0 +1,135 @@
+"""Carry an administrator's command to the other servers through etcd.
+
+Going through etcd means that the servers need no further port or secret. The asking server writes
+the etcd key ``live/asked/NAME``, which the others find when they next poll etcd. The addressed
+server writes its answer in parts below ``answers/NAME/``, and then ``answers/NAME`` to say that it
+is complete. All these keys are attached to an etcd lease of 30 s, so that none is left behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import secrets
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from palserver.state_dir.admin_channel import Execute, outcome_of
+from palserver.triad.election.session import LIVE
+from palserver.triad.etcd.client import Entry, Etcd, EtcdError
+from palserver.triad.store import EtcdStore
+
+ASKED = LIVE + "asked/"
+ANSWERS = "answers/"
+ANSWER_S = 30
+POLL_S = 0.05
+PART_BYTES = 400_000
+
+log = logging.getLogger("palserver")
+
+
+class Relay:
+    """Passes an administrator's commands between the servers of a triad, through etcd.
+
+    When a command arrives for this server, ``execute`` is called to run it.
+    """
+
+    def __init__(self, store: EtcdStore, execute: Execute) -> None:
+        self._store = store
+        self._etcd = store.etcd
+        self._execute = execute
+        self._answering: dict[str, asyncio.Task[None]] = {}
+
+    @property
+    def is_answering(self) -> bool:
+        """Whether this server is busy with an administrator's command that another has passed on.
+
+        That lasts from the start of the command until the other server has fetched the answer from
+        etcd.
+        """
+        return bool(self._answering) and self._store.view().quorum
+
+    async def ask(
+        self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
+    ) -> dict[str, dict[str, Any]]:
+        """Let these servers execute a command, and return the outcome from each that answers.
+
+        The result maps each server's id to its outcome, which has the command's ``result`` or its
+        ``error``.
+        """
+        etcd = self._etcd
+        outcomes = {}
+        names = {server: secrets.token_hex(8) for server in servers}
+        with suppress(EtcdError):
+            lease = int((await etcd.call("lease/grant", {"TTL": ANSWER_S}))["ID"])
+            requests = {name: [server, command, arguments] for server, name in names.items()}
+            await etcd.transact(
+                [
+                    etcd.put(ASKED + name, json.dumps(r).encode(), lease)
+                    for name, r in requests.items()
+                ]
+            )
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_S):
+                    # All servers are looked at in turn. Otherwise one that hangs would use up the
+                    # time, and the answer of the other would be lost.
+                    while waiting := [
+                        server
+                        for server in names
+                        if server in self._store.roster.others and server not in outcomes
+                    ]:
+                        await asyncio.sleep(POLL_S)
+                        for server in waiting:
+                            if outcome := await self._read_answer(names[server]):
+                                outcomes[server] = outcome
+            await etcd.call("lease/revoke", {"ID": str(lease)})
+        return outcomes
+
+    async def _read_answer(self, name: str) -> Any:
+        """Return the answer to a command from etcd; None if it is not complete yet.
+
+        ``name`` is the random id under which the command was sent.
+        """
+        etcd = self._etcd
+        if not etcd.entries(await etcd.call("kv/range", etcd.keys(ANSWERS + name))):
+            return None
+        pages = etcd.pages(f"{ANSWERS}{name}/", sizes=[2])
+        parts = [each.value async for _, page in pages for each in page.values()]
+        return json.loads(zlib.decompress(b"".join(parts))) if parts else None
+
+    def answer_new(self) -> None:
+        """Start a task for each new administrator's command that was passed on to this server.
+
+        The commands are found among the etcd keys that this server has last read.
+        """
+        entries = self._store.session.entries
+        self._answering = {
+            key: task for key, task in self._answering.items() if key in entries or not task.done()
+        }
+        for key, entry in entries.items():
+            if key.startswith(ASKED) and key not in self._answering:
+                self._answering[key] = asyncio.create_task(self._answer(self._etcd, entry))
+
+    async def _answer(self, etcd: Etcd, entry: Entry) -> None:
+        server, *request = json.loads(entry.value)
+        if server != self._store.own.server:
+            return
+        try:
+            outcome = await outcome_of(self._execute, json.dumps(request).encode())
+        except Exception as error:
+            # Nobody awaits this task, and the asking server would wait for its whole time limit.
+            log.exception("The %s of another server has failed.", request[0])
+            failure = f"The command has failed on that server: {error!r}."
+            outcome = {"error": failure, "advice": "See its log.", "is_config": False}
+        content = await asyncio.to_thread(zlib.compress, json.dumps(outcome).encode())
+        key = ANSWERS + entry.key.removeprefix(ASKED)
+        try:
+            for start in range(0, len(content), PART_BYTES):
+                part = content[start : start + PART_BYTES]
+                await etcd.transact([etcd.put(f"{key}/{start:012}", part, entry.lease)])
+            await etcd.transact([etcd.put(key, b"complete", entry.lease)])
+        except EtcdError as error:
+            log.warning("Cannot answer the %s of another server: %s.", request[0], error)

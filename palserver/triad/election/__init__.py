@@ -1,0 +1,1 @@
+"""Master election: the etcd session, the running servers and split-brain protection."""

@@ -1,0 +1,1 @@
+"""The etcd client, with health checks and the members' configuration and certificates."""

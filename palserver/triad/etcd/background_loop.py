@@ -1,0 +1,47 @@
+"""Repeat a job that uses etcd, such as a watch, in the background until it is stopped."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from palserver.triad.etcd.client import EtcdError
+from palserver.triad.etcd.gateway import end_task
+
+RETRY_S = 0.2
+
+
+class BackgroundLoop:
+    """Runs the coroutine function ``job`` over and over in a background task.
+
+    ``job`` is started again 0.2 s after it has returned or raised EtcdError. Any other error ends
+    the task.
+    """
+
+    def __init__(self, job: Callable[[], Awaitable[None]]) -> None:
+        self._job = job
+        self._task: asyncio.Task[None] | None = None
+
+    def ensure_running(self) -> None:
+        """Start the background task that repeats the job, unless it is already running.
+
+        If an unexpected error has ended the task, that error is raised here instead.
+        """
+        if self._task is None:
+            self._task = asyncio.create_task(self._repeat())
+        elif self._task.done():
+            task, self._task = self._task, None
+            task.result()
+
+    async def stop(self) -> None:
+        """Cancel the task, and return when it has ended."""
+        if self._task is not None:
+            await end_task(self._task)
+            self._task = None
+
+    async def _repeat(self) -> None:
+        while True:
+            with suppress(EtcdError):
+                await self._job()
+            await asyncio.sleep(RETRY_S)

@@ -1,0 +1,1 @@
+"""The usage history of all three servers, and its backup in etcd."""

@@ -1,0 +1,1 @@
+"""The etcd member that palserver runs as a child process."""

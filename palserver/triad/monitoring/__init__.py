@@ -1,0 +1,1 @@
+"""Warnings about missing servers, clock skew and rollbacks."""

@@ -1,0 +1,165 @@
+"""The file of ``--config``: what it means, and what a running server does with an edit."""
+# ruff: noqa: F811 - fixtures
+
+from dataclasses import fields, replace
+from pathlib import Path
+
+import pytest
+import trustme
+
+from palclient import ConfigError
+from palserver import cli
+from palserver.cli import run, settings_file
+from palserver.config.settings import Settings
+from palserver.node.monitors.config_files import GRACE_S
+from tests.support.virtual.configured_site import (
+    ACCESS_KEY,
+    ini,  # noqa: F401 - a fixture
+    look,
+    settings_of,
+    site,  # noqa: F401 - a fixture
+    write,
+)
+from tests.support.virtual.site import DAY_S
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_file_means_what_the_flags_do(ini, encoding):
+    lines = [
+        "  license = orders/Büro 100%.lic ; the second order",
+        '--options = "rules #1.opt"',
+        "TTL: 90  # seconds",
+        "state_dir = state",
+        "with-etcd",
+        "with-etcd = yes",
+        "allow-plain = No",
+        "warn-days = 0",
+        "alias =",
+        "    a.example",
+        "    b.example, c.example",
+        "trusted-proxy = 192.0.2.7",
+        "[License]",
+        "SERVERNAME=27000@lic1",
+    ]
+    folder = ini.parent
+    flags = ["--license", folder, "--license", folder / "orders/Büro 100%.lic", "--ttl", 90]
+    flags += ["--options", folder / "rules #1.opt", "--state-dir", folder / "state", "--with-etcd"]
+    flags += ["--warn-days", 0, "--trusted-proxy", "192.0.2.7"]
+    flags += [f"--alias={each}.example" for each in "abc"]
+    read = settings_of("--config", write(ini, *lines, encoding=encoding))
+    assert read == replace(settings_of(*flags), config=ini)
+    assert run.flags_of(read) == ["--config", str(ini)]
+
+
+def test_a_flag_outranks_the_file_and_that_is_said(ini):
+    write(ini, "ttl = 90", "alias = a", "with-etcd = yes", "node = primary")
+    read = settings_of("--config", ini, "--ttl", 60, "--alias=b", "--etcd", "http://lic1:2379")
+    assert (read.ttl, read.alias, read.with_etcd, read.node) == (60, ("b",), False, "primary")
+    assert [each.split()[0] for each in read.remarks] == ["ttl", "alias", "with-etcd"]
+
+
+@pytest.mark.parametrize(
+    "lines, said",
+    [
+        (["tls-crt = a.pem"], "line 3: there is no setting tls-crt.*Is tls-cert meant"),
+        (["config = other.ini"], "line 3: there is no setting config"),
+        (["", "ttl = soon"], "line 4: ttl cannot be 'soon'"),
+        (["warn-days = -1"], "line 3: warn-days must be a whole number"),
+        (["node = first"], "line 3: node must be primary or"),
+        (["with-etcd = maybe"], "line 3: with-etcd must be yes or no"),
+        (["access-keys ="], "line 3: access-keys has no value"),
+        (["options = a\x1bb"], "line 3: options has an invisible"),
+        (["ttl = 1", "ttl = 2"], "line 4: ttl takes one value, and line 3"),
+        (["with-etcd = yes", "etcd = http://a:1"], "line 4: with-etcd and etcd exclude"),
+        (["[palsever]", "tls-cert = a.pem"], r"line 4: tls-cert is not in the section"),
+        ([f"access-keys = {ACCESS_KEY}"], "line 3: access-keys must name a file"),
+        ([f"access-key = {ACCESS_KEY}"], "line 3: there is no setting access-key"),
+        ([ACCESS_KEY], "line 3: this is neither"),
+    ],
+)
+def test_a_mistake_is_an_error_with_its_line(ini, lines, said):
+    with pytest.raises(ConfigError, match=f"(?s)palserver.ini, {said}") as caught:
+        settings_of("--config", write(ini, *lines))
+    assert ACCESS_KEY not in str(caught.value)
+
+
+@pytest.mark.parametrize("text, said", [("", "no section"), ("[palserver]", "names no license")])
+def test_a_file_without_a_license_is_refused(ini, text, said):
+    ini.write_text(text)
+    with pytest.raises(ConfigError, match=said):
+        settings_of("--config", ini)
+
+
+def test_the_file_is_read_only_if_it_is_named(ini, monkeypatch):
+    monkeypatch.chdir(write(ini, "ttl = 9").parent)
+    assert settings_of("--license", ".").ttl is None
+    assert settings_of("--config", ini.name).license == Path.cwd()
+    assert cli.main(["run"]) == 2
+
+
+def test_init_writes_each_key_and_keeps_an_edited_file(ini):
+    assert cli.main(["init", str(ini.parent), "--name", "localhost"]) == 0
+    assert settings_of("--config", ini) == replace(settings_of("--license", ini.parent), config=ini)
+    keys = {each.name.replace("_", "-") for each in fields(Settings)}
+    keys -= {"config", "more-licenses", "overridden", "origin"}
+    assert keys == settings_file.keys_of(run.new_parser()).keys()
+    assert all(f"\n#{key} = " in ini.read_text() for key in keys - {"license"})
+    ini.write_text(ini.read_text().replace("#with-etcd", "with-etcd"))
+    assert cli.main(["init", str(ini.parent), "--name", "localhost"]) == 0
+    assert settings_of("--config", ini).with_etcd
+
+
+def test_a_reread_applies_what_it_can_and_names_the_rest(site, ini):
+    ini.with_name("rules.txt").write_text("EXCLUDE F USER bob\n")
+    write(ini, "options = rules.txt", "ttl = 77", "max-connections = 9")
+    result = site.run(site.admin.reread())
+    assert site.take("a", user="bob") == "excluded"
+    assert list(result["after_restart"]) == ["ttl", "max-connections"]
+    assert any("The setting options" in each for each in result["changes"])
+    assert (site.take("b"), site.body["ttl_s"]) == (201, 120)
+    assert "wait for a restart: ttl, max-connections." in look(site, DAY_S)
+    write(ini, "options = rules.txt")
+    assert look(site, GRACE_S) == ""
+
+
+@pytest.mark.parametrize("line", ["tll = 9", "tls-cert = missing.pem", "with-etcd = yes"])
+def test_settings_that_would_not_start_are_refused_and_warned_of(site, ini, line):
+    write(ini, "warn-days = 60", line)
+    assert "would not start the same server" in look(site)
+    assert str(ini.parent) not in look(site)
+    with pytest.raises(ConfigError, match="old files stay"):
+        site.run(site.admin.reread(force=True))
+    assert (site.warnings("license"), site.take("a")) == ([], 201)
+
+
+@pytest.mark.parametrize("change", ["seats", "rules", "setting"])
+def test_a_change_without_a_reread_is_warned_of_after_a_moment(site, ini, change):
+    """A restart would put it in force, perhaps weeks later."""
+    {
+        "seats": lambda: site.write_license("1.0 15-apr-2030 6"),
+        "rules": lambda: site.options.write_text("EXCLUDE F USER bob\n"),
+        "setting": lambda: write(ini, "alias = lic"),
+    }[change]()
+    assert look(site) == ""
+    assert "would be after a restart" in look(site, GRACE_S)
+    site.run(site.admin.reread())
+    assert look(site, GRACE_S) == ""
+
+
+@pytest.mark.parametrize("preview", [True, False])
+def test_a_reread_says_that_the_restart_with_tls_would_lock_clients_out(site, ini, preview):
+    certificate = trustme.CA().issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(ini.with_name("tls.pem"))
+    for allows, is_warned in ("no", True), ("yes", False):
+        write(ini, "tls-cert = tls.pem", f"allow-plain = {allows}")
+        said = " ".join(site.run(site.admin.reread(preview=preview))["warnings"])
+        assert ("clients without TLS cannot connect" in said) == is_warned
+
+
+def test_warn_days_sets_the_notice(site, ini):
+    for days, is_warned in (60, True), (40, False), (0, False):
+        write(ini, f"warn-days = {days}")
+        site.run(site.admin.reread())
+        assert bool(site.warnings("license")) == is_warned
+    site.wait(47 * DAY_S)
+    assert "expired" in site.warnings("license")[0]

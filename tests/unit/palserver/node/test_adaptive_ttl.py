@@ -1,0 +1,215 @@
+"""The default ttl grows with the desktops, and is stored before a client hears it."""
+
+import asyncio
+import sqlite3
+import ssl
+from dataclasses import replace
+
+import pytest
+import trustme
+
+from palserver.licensing.handlers import ttl_extension
+from palserver.licensing.handlers.ttl_extension import LENGTHENED_AT_ONCE
+from palserver.model.requests import ClientCall, Renew, Usage
+from palserver.model.seats import SeatRecord
+from palserver.node.adaptive_ttl import GrowingTtl
+from palserver.web import reconnect_estimate
+from tests.support.virtual.master import DAY_S, Master
+from tests.support.virtual.site import Site
+
+CAMPUS_S = 50_000 * 0.00078
+"""The handshakes of a campus with an ECDSA certificate, for which the ttl is 360 s."""
+
+
+@pytest.fixture
+def site(tmp_path):
+    with Site(tmp_path, "1.0 permanent 300 BORROW", ttl_s=None) as site:
+        yield site.start()
+
+
+def grow(site, handshakes_s=CAMPUS_S):
+    site.node.growing_ttl.follow(handshakes_s, ttl_s=site.node.config.ttl_s, failover_s=0.0)
+    site.wait(0.25)
+
+
+def renewed_for(site, *ids):
+    site.renew(*ids)
+    return [site.body["results"][each].get("ttl_s") for each in ids]
+
+
+@pytest.mark.parametrize(
+    "handshakes_s, ttl_s, is_given, grown_s, warning",
+    [
+        (0, 120, False, 0, ""),
+        (4_000 * 0.002, 120, False, 0, ""),
+        (CAMPUS_S, 120, False, 360, ""),
+        (74, 120, False, 600, ""),  # the limit that capacity.md states
+        (75, 120, False, 600, "A ttl of 600 s is too short"),
+        (CAMPUS_S, 700, False, 0, ""),
+        (0, 1, True, 0, ""),
+        (CAMPUS_S, 120, True, 0, "Remove --ttl, or set it to 360."),
+        (CAMPUS_S, 330, True, 0, ""),
+        (3 * CAMPUS_S, 120, True, 0, "set --ttl 960."),
+    ],
+)
+def test_the_ttl_and_its_warning(handshakes_s, ttl_s, is_given, grown_s, warning):
+    growing = GrowingTtl(is_given=is_given)
+    growing.follow(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
+    assert growing.grown_s == grown_s
+    assert [warning in each.text for each in growing.alerts] == [True] * bool(warning)
+
+
+def test_a_given_ttl_stays_and_gets_a_warning(tmp_path):
+    with Site(tmp_path, "1.0 permanent 3", ttl_s=120.0) as site:
+        site.start().take("a")
+        grow(site)
+        assert renewed_for(site, "a") == [120]
+        assert "--ttl 120 is too short" in site.warnings("ttl")[0]
+
+
+def test_held_and_new_leases_get_it_and_a_restart_waits_for_it(site):
+    site.take("held", count=3)
+    digests = site.node.digests
+    grow(site)
+    assert renewed_for(site, "held") == [360]
+    site.take("new")
+    assert (site.body["ttl_s"], site.body["renew_s"]) == (360, 120)
+    site.run(site.admin.execute("reread", {}))
+    assert site.node.digests == digests
+    site.stop()
+    site.start().wait(360)
+    assert site.in_use() == 4
+    site.wait(10)
+    assert site.in_use() == 0
+    assert sum(site.hours().values()) * 3600 == pytest.approx(4 * 370, abs=5)
+
+
+def test_a_lease_keeps_it_when_the_site_shrinks(site):
+    grow(site)
+    site.take("old")
+    grow(site, 0)
+    site.take("new")
+    assert renewed_for(site, "old", "new") == [360, 120]
+
+
+def test_a_ttl_that_a_client_asked_for_is_not_exceeded_also_after_a_restart(site):
+    for asked in (30, 120, 200, 1000):
+        site.take(f"asks {asked}", ttl_s=float(asked))
+    site.stop()
+    grow(site.start())
+    assert renewed_for(site, "asks 30", "asks 120", "asks 200", "asks 1000") == [30, 120, 200, 360]
+    site.take("later", ttl_s=120.0)
+    assert site.body["ttl_s"] == 120
+    site.ask(Usage())
+    assert "_ttl" not in str(site.body)
+
+
+def test_a_short_ttl_without_a_note_of_who_asked_for_it_stays(site):
+    """Such a record is what 0.3.0 stores for a client with its own ttl."""
+    site.stop()
+    site.settings = replace(site.settings, ttl=30.0)
+    site.start().take("a")
+    site.stop()
+    site.settings = replace(site.settings, ttl=None)
+    grow(site.start())
+    assert renewed_for(site, "a") == [30]
+
+
+def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
+    site.take("a")
+    grow(site)
+
+    async def renew_twice():
+        answers = [site.node.call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
+        assert not any(each.done() for each in answers)
+        return [(await each).body["results"]["a"]["ttl_s"] for each in answers]
+
+    assert site.run(renew_twice()) == [360, 360]
+
+
+def test_a_loan_is_not_kept_for_longer(site):
+    grow(site)
+    assert site.take("loan", for_s=3600.0) == 201
+    assert renewed_for(site, "loan") == [None]
+    site.stop()
+    site.start().wait(3600 + 130)
+    assert site.in_use() == 0
+
+
+def test_no_client_hears_it_while_the_disk_is_full(site):
+    def refuse(*_):
+        raise sqlite3.OperationalError("database or disk is full")
+
+    site.take("a")
+    grow(site)
+    site.node.store._file.write = site.node.store._file.begin_term = refuse
+    assert site.ask(Renew(ids=("a",))) == "electing"
+    for _ in range(3):
+        site.wait(0.25)
+    assert site.health() == "read_only"
+    assert renewed_for(site, "a") == [120]
+
+
+def test_many_leases_of_one_client_follow_in_several_writes(site):
+    ids = [f"lease {number}" for number in range(LENGTHENED_AT_ONCE + 5)]
+    for each in ids:
+        site.take(each)
+    grow(site)
+    assert renewed_for(site, *ids).count(360) == LENGTHENED_AT_ONCE
+    assert set(renewed_for(site, *ids)) == {360}
+
+
+def test_leases_with_many_seats_follow_in_several_writes(site, monkeypatch):
+    monkeypatch.setattr(ttl_extension, "SEATS_LIMIT", 5)
+    for each in "ab":
+        site.take(each, count=5)
+    grow(site)
+    assert renewed_for(site, "a", "b") == [360, 120]
+    assert renewed_for(site, "a", "b") == [360, 360]
+
+
+def test_a_lease_that_has_outlived_its_license_ends_instead():
+    master = Master("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
+    assert master.take("a") == 201
+    master.wait(5 * DAY_S)
+    assert master.table.holding("a")
+    master.service.state.grown_ttl_s = 10 * DAY_S
+    decision = master.service.serve(Renew(ids=("a",)), waited_s=0.0, now=master.now)
+    assert [each.grant for each in decision.records if isinstance(each, SeatRecord)] == [None]
+
+
+def test_it_waits_while_the_store_is_behind(site, monkeypatch):
+    site.take("a")
+    grow(site)
+    with monkeypatch.context() as patch:
+        patch.setattr("palserver.licensing.handlers.renewals.BACKLOG_LIMIT", 0)
+        assert renewed_for(site, "a") == [120]
+    assert renewed_for(site, "a") == [360]
+
+
+def test_handshakes_are_measured_only_for_many_desktops_with_tls(monkeypatch):
+    tls, measured = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    monkeypatch.setattr(
+        reconnect_estimate, "measure_handshake_s", lambda tls: measured.append(tls) or 0.004
+    )
+
+    async def follow(*steps):
+        desktops = reconnect_estimate.Crowd()
+        return [await desktops.handshakes_s(*step) for step in steps]
+
+    assert asyncio.run(follow((199, tls), (1000, None))) == [0, 0]
+    assert asyncio.run(follow((1000, tls), (2000, tls), (1999, tls))) == [4, 8, 8]
+    assert measured == [tls]
+
+
+def test_a_server_with_a_part_of_a_core_counts_its_handshakes_as_slower(monkeypatch):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("lic").configure_cert(tls)
+    for name, readings in {
+        "perf_counter": [0.0, 2.0, 2.0],
+        "process_time": [0.0, 0.5],
+        "thread_time": [0.0, 0.003, 0.010, 0.011],
+    }.items():
+        monkeypatch.setattr(reconnect_estimate, name, iter(readings).__next__)
+    assert reconnect_estimate.measure_handshake_s(tls) == pytest.approx(4 * 0.004)
+    assert tls.session_stats()["accept_good"] == 1

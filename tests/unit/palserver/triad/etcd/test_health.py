@@ -1,0 +1,152 @@
+"""Which member is a server's own, and what the server says when etcd does not work."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from palserver import clock
+from palserver.triad.election.readiness import OwnVote, find_own_url
+from palserver.triad.etcd.client import Etcd, EtcdError
+from palserver.triad.etcd.health import TWO_LOST, Health
+from palserver.triad.etcd.member_config import members_of
+from palserver.triad.etcd.versions import describe_program, explain_ed25519
+from palserver.triad.managed_etcd.membership import explain_lost_partners
+from palserver.triad.managed_etcd.supervisor import _find_cause
+from tests.support.systems import needs_linux
+
+URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
+REFUSED, SILENT = EtcdError("All connection attempts failed"), EtcdError("no answer in time")
+
+
+def answering(*answers):
+    """Return a client whose members give these answers."""
+    etcd = Etcd(URLS, "/", timeout_s=1)
+
+    async def post(request):
+        if isinstance(answer := answers[URLS.index(request.url)], EtcdError):
+            raise answer
+        return answer
+
+    etcd.gateway = SimpleNamespace(post=post)
+    return etcd
+
+
+@pytest.mark.parametrize(
+    "members, servers, own",
+    [
+        ("lic2 lic1 lic3", "LIC1 lic2 lic3", "lic1"),
+        ("lic1.example.com lic2.example.com", "lic1 lic2 lic3", "lic1.example.com"),
+        ("lic1 lic2", "lic1.example.com. lic2.example.com lic3.example.com", "lic1"),
+        ("lic.b.com lic.a.com", "lic.a.com lic.b.com lic.c.com", "lic.a.com"),
+        ("[fd00::1] [fd00::2]", "fd00:0::1 fd00::2 fd00::3", "[fd00::1]"),
+        ("localhost lic2 lic3", "lic1 lic2 lic3", "localhost"),
+        ("127.0.0.1", "lic1 lic2 lic3", "127.0.0.1"),
+        ("127.0.0.2 127.0.0.3", "127.0.0.3 127.0.0.2 127.0.0.4", "127.0.0.3"),
+        ("etcd1 etcd2 etcd3", "lic1 lic2 lic3", ""),
+        ("127.0.0.1", "127.0.0.1 127.0.0.1 127.0.0.1", ""),
+        ("lic1 lic1.example.com", "lic1 lic2 lic3", ""),
+    ],
+)
+def test_the_own_member_is_found_by_its_host(members, servers, own):
+    host, *others = servers.split()
+    urls = [f"https://{each}:2379" for each in members.split()]
+    assert find_own_url(urls, host, others) == (own and f"https://{own}:2379")
+
+
+@pytest.mark.parametrize(
+    "answer, counts",
+    [
+        ({"header": {"cluster_id": "7"}}, True),
+        ({"header": {"cluster_id": "8"}}, False),
+        (EtcdError("rpc not supported for learner", 14), False),
+    ],
+)
+def test_a_member_votes_if_it_answers_a_read_in_the_cluster_of_the_triad(answer, counts):
+    vote = OwnVote(answering(answer), URLS[0])
+    assert not vote.counts
+    asyncio.run(vote.check("7", does_etcd_work=True))
+    assert vote.counts is counts
+
+
+@pytest.mark.parametrize("does_etcd_work", [True, False])
+def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, does_etcd_work):
+    vote = OwnVote(answering(REFUSED), URLS[0])
+    monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
+    asyncio.run(vote.check("7", does_etcd_work=does_etcd_work))
+    assert not vote.is_overdue
+    monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
+    assert vote.is_overdue is does_etcd_work
+
+
+@pytest.mark.parametrize(
+    "own, faults, start, has_recipe",
+    [
+        (EtcdError("no leader", 14), [], "etcd has no quorum", True),
+        (SILENT, [], "etcd has no quorum", True),
+        (REFUSED, [], "No etcd member answers", False),
+        (REFUSED, ["The member has ended."], "The member has ended.", False),
+    ],
+)
+def test_the_cause_of_an_outage(own, faults, start, has_recipe):
+    health = Health(answering(own, REFUSED, SILENT))
+    health.failure, health.own_url, health.recipe = "no answer", URLS[0], TWO_LOST
+    health.member_faults = lambda: faults
+    asyncio.run(health.check(may_clean=False))
+    assert health.cause.startswith(start)
+    assert (TWO_LOST in health.cause) is has_recipe
+
+
+@pytest.mark.parametrize("is_own_down", [True, False])
+def test_a_lost_quorum_is_blamed_on_the_own_member_only_while_that_is_down(is_own_down):
+    leaderless = EtcdError("no leader", 14)
+    members = (REFUSED, leaderless) if is_own_down else (leaderless, REFUSED)
+    health = Health(answering(*members, REFUSED))
+    health.failure, health.own_url = "no leader", URLS[0]
+    health.member_faults = lambda: ["The member has ended."]
+    asyncio.run(health.check(may_clean=False))
+    assert (health.cause == "etcd has no quorum. The member has ended.") is is_own_down
+
+
+@pytest.mark.parametrize(
+    "hosts, has_recipe", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
+)
+def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts, has_recipe):
+    members = members_of(["a", "b", "c"])
+    listed = [{"peerURLs": [f"https://{each}:2380"]} for each in hosts.split()] or None
+    assert (TWO_LOST in explain_lost_partners(members[0], listed, members)) is has_recipe
+
+
+@pytest.mark.parametrize(
+    "error, has_recipe",
+    [
+        ("member 13b8394a88a8bb70 has already been bootstrapped", True),
+        ("tocommit(43) is out of range [lastIndex(3)]", True),
+        ("no space left on device", False),
+    ],
+)
+def test_a_member_that_ends_for_lack_of_data_gets_the_recipe(error, has_recipe):
+    cause = _find_cause(f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}')
+    assert (TWO_LOST in cause, error in cause) == (has_recipe, not has_recipe)
+
+
+@pytest.mark.parametrize(
+    "description, is_blamed",
+    [
+        ("etcd Version: 3.4.18\nGo Version: go1.12.17", True),
+        ("etcd Version: 3.4.9", True),
+        ("etcd Version: 3.4.16\nGo Version: go1.13.15", False),
+        ("etcd Version: 3.4.19", False),
+        ("", False),
+    ],
+)
+def test_only_a_build_without_ed25519_is_blamed(description, is_blamed):
+    assert ("cannot read Ed25519" in explain_ed25519(description)) is is_blamed
+
+
+@needs_linux("a shell script as a program")
+def test_the_description_of_a_program_has_its_version_of_go(tmp_path):
+    program = tmp_path / "etcd"
+    program.write_text("#!/bin/sh\necho etcd Version: 3.4.16; echo Go Version: go1.13.15\n")
+    program.chmod(0o755)
+    assert describe_program(program).splitlines()[1] == "Go Version: go1.13.15"

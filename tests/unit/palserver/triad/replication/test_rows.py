@@ -1,0 +1,207 @@
+"""The seat table as rows, and the descent of tables. No etcd is needed."""
+
+import random
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from palclient import ConfigError
+from palserver.model.seats import (
+    DEAD_LIMIT,
+    FRESH,
+    DeadId,
+    Grant,
+    SeatRecord,
+    Version,
+    first_number,
+)
+from palserver.triad.etcd.client import Entry
+from palserver.triad.replication.lineage import (
+    EARLIEST_S,
+    HISTORY_TERMS,
+    LAST_WRITE,
+    META,
+    SIZE,
+    Lineage,
+    TableMeta,
+    WriteId,
+)
+from palserver.triad.replication.local_copy import FILE, LocalCopy
+from palserver.triad.replication.migration import open_copy
+from palserver.triad.replication.replica import _continues
+from palserver.triad.replication.rows import StoredTable, changes_to_merge, split_records
+
+
+def seat(index, op, holder=None, text="{}"):
+    """Return a seat of F; free without a holder."""
+    grant = holder and Grant(
+        id=holder, version="1", count=2, holder_json=text, ttl_s=9.0, granted_at=1.0
+    )
+    return SeatRecord(feature="F", index=index, version=Version(1, op), seq=op, grant=grant)
+
+
+def rows_of(records, stored=None, number=1):
+    """Return the rows of one write."""
+    return (stored or StoredTable()).write(records, WriteId(1, number), 0.0, dead_s=60)
+
+
+def holders(stored):
+    """Return who has each seat."""
+    return {index: stored.table.seat("F", index).grant.id for index in stored.table.taken("F")}
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_standby_and_a_newcomer_have_the_table_of_the_master(seed):
+    """Seats change hands in every way, and a watch delivers several writes at once."""
+    rng, master, standby, etcd, unseen = random.Random(seed), StoredTable(), StoredTable(), {}, {}
+    for op in range(1, 100):
+        records = [seat(index, op, rng.choice([None, *"abc"])) for index in rng.sample(range(6), 3)]
+        unseen |= rows_of(records, master, op)
+        if rng.random() < 0.5:
+            standby.read(unseen, Version(1, op), 0.0)
+            etcd, unseen, newcomer = etcd | unseen, {}, StoredTable()
+            newcomer.read({key: value for key, value in etcd.items() if value}, FRESH, 0.0)
+            assert holders(standby) == holders(newcomer) == holders(master)
+
+
+def test_rows_of_dead_ids_do_not_pile_up():
+    """Even if none is old."""
+    master, etcd = StoredTable(), {}
+    for op in range(30):
+        dead = [DeadId(id=f"{op}-{each}", version=Version(1, op)) for each in range(1000)]
+        etcd |= rows_of(dead, master, op)
+    assert len(list(filter(None, etcd.values()))) == DEAD_LIMIT // 1000 + 1
+
+
+def test_a_large_batch_is_cut_between_decisions():
+    """Each part fits into a request to etcd."""
+    text = '"\\u4e00"' * 500
+    records = [seat(index, index // 2, str(index // 2), text) for index in range(2000)]
+    parts = list(split_records(records))
+    assert [record for part in parts for record in part] == records
+    assert {len(part) % 2 for part in parts} == {0}
+    assert max(sum(map(len, rows_of(part).values())) for part in parts) < 1_000_000
+
+
+def test_a_merge_counts_both_holders_of_a_seat():
+    """But not one who has returned it."""
+    stored = rows_of([seat(0, 1, "a"), DeadId(id="d", version=FRESH)])
+    copy = rows_of([seat(0, 1, "b"), seat(1, 2, "c"), seat(2, 3, "d")])
+    merged = StoredTable()
+    merged.read(stored | changes_to_merge(stored, copy), FRESH, 0.0)
+    assert holders(merged) == {0: "a", 1: "c", 2: "b"}
+
+
+def test_a_table_knows_the_writes_that_it_lacks():
+    """Also after further terms; of very old ones it assumes that it has them."""
+    lineage = Lineage().elected(1, ["a"], 5.0, TableMeta())
+    first, lost = lineage.last_write, Lineage(lineage.last_write._replace(writes=1), lineage.meta)
+    lineage = lineage.elected(2, ["a"], 6.0, TableMeta())
+    assert (lineage.contains(first), lineage.contains(lost.last_write)) == (True, False)
+    assert Lineage(lineage.last_write, lineage.merged(lost, 7.0)).contains(lost.last_write)
+    for term in range(3, 2 * HISTORY_TERMS):
+        lineage = lineage.elected(term, ["a"], 8.0, TableMeta())
+    assert lineage.contains(first)
+    assert len(lineage.meta.history) == HISTORY_TERMS
+    assert Lineage().updated(lineage.rows()) == lineage
+
+
+def test_a_later_schema_is_refused():
+    """It would be misread."""
+    with pytest.raises(ValueError, match="schema 2"):
+        Lineage().updated({META: b'{"schema": 2}'})
+
+
+def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
+    """What could not be written follows later."""
+    (tmp_path / FILE).write_bytes(b"x" * 5000)
+    with closing(LocalCopy(tmp_path)) as copy:
+        copy._db.execute("PRAGMA max_page_count = 3")
+        copy.update({"a": b"1" * 50_000})
+        assert "full" in copy.problem
+        copy._db.execute("PRAGMA max_page_count = 100")
+        copy._retry_at = 0.0
+        copy.update({"b": b"2"})
+        assert not copy.problem
+    with closing(LocalCopy(tmp_path)) as copy:
+        assert set(copy.rows()) == {"a", "b"}
+
+
+def test_a_copy_that_cannot_be_opened_is_named_with_a_remedy(tmp_path):
+    (tmp_path / FILE).mkdir()
+    with pytest.raises(ConfigError, match=f"Cannot use .*{FILE}") as caught:
+        open_copy(tmp_path)
+    assert "is a file that the server may write" in caught.value.advice
+
+
+def changes_of(*writes):
+    """Return what a watch delivers for these writes."""
+    return [
+        Entry(key, value or b"", 1, revision, 0)
+        for revision, rows in enumerate(writes)
+        for key, value in rows.items()
+    ]
+
+
+def test_a_standby_notices_each_event_that_its_watch_has_lost():
+    """A whole write, also the last of a term; or one row of it."""
+    first = Lineage().elected(1, ["a"], 5.0, TableMeta())
+    writes = [
+        {
+            f"table/held/{n}": b"[]",
+            LAST_WRITE: first.last_write._replace(writes=n).encode(),
+            SIZE: b"2",
+        }
+        for n in (1, 2)
+    ]
+    second = first.updated(writes[1]).elected(2, ["a"], 6.0, TableMeta())
+    writes = [first.rows(), *writes, second.rows()]
+    assert _continues(Lineage(), changes_of(*writes))
+    for lost in range(3):
+        assert not _continues(Lineage(), changes_of(*writes[:lost], *writes[lost + 1 :]))
+    events = changes_of(*writes)
+    for lost in [each for each in events if each.key != SIZE and each.changed > 0]:
+        assert not _continues(Lineage(), [each for each in events if each is not lost]), lost
+    # A master of 0.2 does not say how many rows it writes.
+    assert _continues(Lineage(), [each for each in events if each.key != SIZE])
+
+
+def test_a_checkout_that_ends_within_its_write_has_no_row():
+    """etcd would report no event for it, and the standbys would load the table again."""
+    assert rows_of([seat(0, 1, "a"), seat(0, 2)]) == {}
+
+
+def test_a_merge_frees_what_the_copy_knows_to_be_returned():
+    """A standby that was a write behind may have repaired etcd before the last master."""
+    stored = rows_of([seat(0, 1, "a"), seat(1, 2, "b")])
+    copy = rows_of([seat(0, 3, "c"), DeadId(id="a", version=FRESH)])
+    merged = StoredTable()
+    merged.read(stored | changes_to_merge(stored, copy), FRESH, 0.0)
+    assert holders(merged) == {0: "c", 1: "b"}
+
+
+@pytest.mark.parametrize("founded_s", [0.0, EARLIEST_S + 5e7], ids=["grown", "founded"])
+def test_each_restore_of_a_backup_begins_above_the_one_before(founded_s):
+    """Also with a wrong clock, the numbers of its grants are above the earlier ones."""
+    backup = Lineage(WriteId(term=7, token="t"), TableMeta(founded_s=founded_s))  # noqa: S106 - no secret
+    now_s = EARLIEST_S + 6e7
+    assert backup.term_after_restore(now_s + 3600) > backup.term_after_restore(now_s) + 20
+    assert backup.term_after_restore(0.0) > 1000
+    far = backup.term_after_restore(1e11)
+    assert first_number(far + 1) > first_number(far)
+
+
+def test_a_first_election_without_its_second_row_is_a_gap():
+    """A copy without the cluster's id would give the triad another one after a restore."""
+    elected = Lineage().elected(1, ["a", "b", "c"], 0.0, Lineage().meta)
+    assert Lineage().updated(elected.rows()).follows(Lineage())
+    assert not Lineage().updated({LAST_WRITE: elected.last_write.encode()}).follows(Lineage())
+
+
+def test_a_merge_keeps_the_longer_ttl_of_a_lease():
+    """Its client may have heard it, whichever side has it."""
+    short = seat(0, 1, "a")
+    longer = replace(short, grant=replace(short.grant, ttl_s=300.0))
+    assert changes_to_merge(rows_of([short]), rows_of([longer])) == rows_of([longer])
+    assert changes_to_merge(rows_of([longer]), rows_of([short])) == {}

@@ -1,0 +1,207 @@
+"""Ranks and fair shares, on a virtual clock: the server works on one request at a time."""
+
+from collections import Counter, defaultdict
+from heapq import heappop, heappush
+from itertools import count
+from statistics import median
+
+import pytest
+
+from palserver.model.timing import NEVER
+from palserver.web.fair_queue import QUEUE_LIMIT, SLICE_S, WAIT_LIMIT_S, Rank, Shares
+
+COSTS_S = {Rank.REPORT: 0.002, Rank.HANDSHAKE: 0.001}
+COST_S = 0.0002
+REFUSED_S = 0.5
+
+
+class Server:
+    """Each connection asks again when ``pause_s`` have passed since its answer."""
+
+    def __init__(self):
+        self.now, self.longest_turn_s = 0.0, 0.0
+        self.waits, self.refused, self.busy_s = defaultdict(list), Counter(), Counter()
+        self.shares = Shares(self._decide)
+        self._arrivals, self._begun, self._numbers = [], [], count()
+
+    def add(self, rank, address, connections=1, *, pause_s=0.0, cost_s=None):
+        """Add connections that begin now."""
+        for _ in range(connections):
+            self._ask(self.now, (rank, address, pause_s, cost_s or COSTS_S.get(rank, COST_S)))
+        return rank, address
+
+    def run(self, seconds):
+        """Let the time pass; what was measured before is dropped."""
+        for each in self.waits, self.refused, self.busy_s:
+            each.clear()
+        until, self.longest_turn_s = self.now + seconds, 0.0
+        while self.now < until:
+            began = self.now
+            while self._arrivals and self._arrivals[0][0] <= began:
+                at, _, client = heappop(self._arrivals)
+                account = self.shares.account(*client[:2])
+                if self.shares.may_begin(account, self.now):
+                    self._begun.append((at, client))
+                else:
+                    self.shares.enqueue(account, (at, client), self.now)
+            next_at = self.shares.next_slice(self.now)
+            while self._begun:
+                self._work(*self._begun.pop(0))
+            self.longest_turn_s = max(self.longest_turn_s, self.now - began)
+            next_at = min(next_at, self._arrivals[0][0] if self._arrivals else NEVER, until)
+            self.now = max(self.now + 1e-5, next_at)
+        return self
+
+    def _ask(self, at, client):
+        heappush(self._arrivals, (at, next(self._numbers), client))
+
+    def _decide(self, ticket, may_begin):
+        if may_begin:
+            self._begun.append(ticket)
+        else:
+            self.refused[ticket[1][:2]] += 1
+            self._ask(self.now + REFUSED_S, ticket[1])
+
+    def _work(self, at, client):
+        rank, address, pause_s, cost_s = client
+        self.waits[rank, address].append(self.now - at)
+        self.now += cost_s
+        self.busy_s[rank, address] += cost_s
+        self.shares.account(rank, address).note_cost(cost_s)
+        self._ask(self.now + pause_s, client)
+
+
+@pytest.mark.parametrize("rank", [Rank.STATUS, Rank.CHECKOUT, Rank.HANDSHAKE, Rank.REPORT])
+@pytest.mark.parametrize("addresses", [1, 20])
+def test_loops_neither_delay_nor_fail_the_others(rank, addresses):
+    """Also when one program loops on twenty machines."""
+    server = Server()
+    for number in range(addresses):
+        server.add(rank, f"loop{number}", 200)
+    pauses_s = {Rank.RENEWAL: 0.07, Rank.CHECKOUT: 0.05, Rank.HANDSHAKE: 0.23, Rank.REPORT: 0.31}
+    good = [server.add(each, "good", pause_s=pause_s) for each, pause_s in pauses_s.items()]
+    server.run(3).run(3)
+    for each in good:
+        assert len(server.waits[each]) > 2.5 / pauses_s[each[0]]
+        assert median(server.waits[each]) <= COSTS_S[Rank.REPORT]
+        assert server.refused[each] == 0
+    assert sum(server.busy_s.values()) < 3 / 2
+    assert server.longest_turn_s < 15 * SLICE_S
+    is_refused = server.refused[rank, "loop0"] > 0
+    assert is_refused == (rank in {Rank.CHECKOUT, Rank.REPORT})
+
+
+@pytest.mark.parametrize("rank", [Rank.RENEWAL, Rank.CHECKOUT, Rank.HANDSHAKE])
+def test_one_address_alone_gets_the_whole_server(rank):
+    """The head node of a cluster. Renewals and reports of others do not change that."""
+    server = Server()
+    head = server.add(rank, "head", 1_000)
+    others = [server.add(each, "desktop", pause_s=0.5) for each in (Rank.STATUS, Rank.REPORT)]
+    server.run(5)
+    assert not server.refused or rank is Rank.RENEWAL
+    assert server.busy_s[head] > 0.95 * 5
+    assert all(server.waits[each] for each in others) or rank is Rank.RENEWAL
+
+
+def test_a_burst_from_one_address_is_not_refused():
+    """A terminal server at nine o'clock, while another desktop checks out."""
+    server = Server()
+    server.add(Rank.CHECKOUT, "desktop", pause_s=0.05)
+    burst = server.add(Rank.CHECKOUT, "terminal server", 1_500, pause_s=60)
+    assert len(server.run(1).waits[burst]) == 1_500
+
+
+def test_the_limit_ends_with_the_pressure():
+    """Here the other client leaves."""
+    server = Server()
+    loop = server.add(Rank.CHECKOUT, "loop", 200)
+    server.run(3).add(Rank.CHECKOUT, "good", pause_s=60)
+    assert server.run(2).refused[loop]
+    server.run(1).run(1)
+    assert (server.refused[loop], round(server.busy_s[loop], 1)) == (0, 1.0)
+
+
+def test_a_late_exchange_with_etcd_holds_back_a_loop_that_is_alone():
+    """Then the event loop is idle most of the time. Renewals go on at full speed."""
+    server = Server()
+    loop = server.add(Rank.REPORT, "loop", 16)
+    assert server.run(3).busy_s[loop] > 2.9
+    renewals = server.add(Rank.RENEWAL, "", 1_000, pause_s=60)
+    server.shares.hold_back(server.now)
+    assert server.run(2).busy_s[loop] < 0.6
+    assert max(server.waits[renewals]) < 1.1 * 1_000 * COST_S
+
+
+def test_shares_are_equal_in_time_whatever_the_connections_and_requests():
+    """One has many connections and large pages."""
+    server = Server()
+    greedy = server.add(Rank.REPORT, "greedy", QUEUE_LIMIT, cost_s=0.005)
+    modest = server.add(Rank.REPORT, "modest", 4, cost_s=0.001)
+    server.add(Rank.CHECKOUT, "good", pause_s=0.05)
+    server.run(3).run(5)
+    assert server.busy_s[greedy] == pytest.approx(server.busy_s[modest], rel=0.2)
+
+
+def test_a_loop_on_reports_yields_to_the_checkouts_of_its_own_address():
+    """Behind a NAT, or on a terminal server."""
+    server = Server()
+    loop = server.add(Rank.REPORT, "nat", 200)
+    good = server.add(Rank.CHECKOUT, "nat", pause_s=0.05)
+    server.run(3).run(3)
+    assert median(server.waits[good]) <= SLICE_S
+    assert set(server.refused) == {loop}
+
+
+def test_renewals_come_first_then_checkouts_then_reports():
+    """All arrive at once, in the opposite order."""
+    shares, order = Shares(lambda ticket, _: order.append(ticket)), []
+    for rank in reversed(Rank):
+        for number in range(50):
+            shares.enqueue(shares.account(rank, f"pc{number}"), rank, 0.0)
+    for _ in range(300):
+        shares.next_slice(0.0)
+    assert order == sorted([*Rank] * 50)
+
+
+def test_in_a_true_overload_no_renewal_is_refused_and_handshakes_still_move():
+    """More desktops ask than the server can answer in the time that a request may wait."""
+    server = Server()
+    renewals = server.add(Rank.RENEWAL, "", 15_000, pause_s=40)
+    checkouts = server.add(Rank.CHECKOUT, "head", 100, pause_s=40)
+    handshake = server.add(Rank.HANDSHAKE, "late", pause_s=40)
+    server.run(5)
+    assert (len(server.waits[renewals]), server.refused[renewals]) == (15_000, 0)
+    assert server.refused[checkouts] >= 100
+    assert server.waits[handshake][0] < WAIT_LIMIT_S + 0.1
+
+
+def test_idle_accounts_are_forgotten_and_debts_are_not():
+    """Otherwise each address would cost memory for ever, or a loop would begin anew."""
+    server = Server()
+    loop, once = server.add(Rank.REPORT, "loop", 8), server.add(Rank.REPORT, "once", pause_s=60)
+    before = {each: server.shares.account(*each) for each in (loop, once)}
+    server.run(3).shares.forget_idle(server.now)
+    assert [server.shares.account(*each) is before[each] for each in (loop, once)] == [True, False]
+
+
+def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
+    def begun(storing_s, *, has_rival):
+        shares, count = Shares(lambda *_: None, storing_s), 0
+        if has_rival:
+            shares.may_begin(shares.account(Rank.CHECKOUT, "good"), 0.0)
+        while count < 10_000 and shares.may_begin(shares.account(Rank.CHECKOUT, "loop"), 0.0):
+            count += 1
+            shares.next_slice(0.0)
+        return count
+
+    assert begun(0.001, has_rival=True) < begun(0.0, has_rival=True) / 5
+    assert begun(0.001, has_rival=False) == 10_000
+
+
+@pytest.mark.parametrize("cost_s", [0.05, 0.2, 0.4])
+def test_a_loop_on_a_long_page_keeps_to_its_share(cost_s):
+    """The console of a license with thousands of features, on a slow machine."""
+    server = Server()
+    loop = server.add(Rank.REPORT, "loop", 4, cost_s=cost_s)
+    server.add(Rank.CHECKOUT, "good", pause_s=0.05)
+    assert 0.1 * 30 < server.run(20).run(30).busy_s[loop] < 0.3 * 30
