@@ -48,8 +48,8 @@ from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint
 from palserver.triad.monitoring import clock_exchange
 from palserver.triad.replication import lineage, rows
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.compat.releases import RELEASES, ROOT, TODAY, released
+from tests.compat.words import texts_in
 
 # Classes whose field names become the keys of a JSON object.
 OBJECT_KEYS = {
@@ -228,3 +228,33 @@ def test_every_msgspec_struct_is_listed():
         for name in re.findall(r"class (\w+)\([^)]*\bStruct\b", path.read_text(encoding="utf-8"))
     }
     assert not structs - listed
+
+
+def dict_keys(source, pattern):
+    """Return the keys of the dict literals in the files that match a glob pattern."""
+    return {
+        key.value
+        for path in source.folder.glob(pattern)
+        for node in ast.walk(ast.parse(path.read_bytes()))
+        if isinstance(node, ast.Dict)
+        for key in node.keys
+        if isinstance(key, ast.Constant) and str(key.value).isidentifier()
+    }
+
+
+@pytest.mark.parametrize(
+    "pattern", ["palserver/**/*.py", "fakeserver/**/*.py", "palclient/licenses/request.py"]
+)
+def test_the_keys_in_dict_literals_are_kept(pattern):
+    """HTTP bodies, ``--json`` output and request files are built as dicts."""
+    released_keys = dict_keys(released(RELEASES[-1]), pattern)
+    assert released_keys
+    assert not released_keys - dict_keys(TODAY, pattern)
+
+
+def test_the_sql_schemas_are_kept():
+    schemas = {
+        text for text in texts_in(released(RELEASES[-1]), "palserver") if "CREATE TABLE" in text
+    }
+    assert schemas
+    assert schemas <= texts_in(TODAY, "palserver")
