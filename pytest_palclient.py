@@ -130,7 +130,7 @@ def triad(
     are connection settings from the shell that do not match this triad. Leases that the test leaves
     open on this triad are checked in.
     """
-    from fakeserver.fixtures.shell_settings import hide_mismatched
+    from fakeserver.fixtures.shell_settings import hide_mismatched_variables
     from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 
     settings = settings_of(request.node)
@@ -147,7 +147,7 @@ def triad(
         )
         # Saved for pytest_runtest_makereport, which reports failures and restores the environment.
         vars(request.node)["fakeserver_watchers"] = leftovers, explain_stall
-        vars(request.node)["palclient_hidden"] = hide_mismatched(
+        vars(request.node)["palclient_hidden"] = hide_mismatched_variables(
             vars(request.config)[_INHERITED_KEY], leftovers.triad, settings.get("access_key")
         )
         yield leftovers.triad
@@ -277,7 +277,7 @@ def pytest_runtest_makereport(
         report.sections.append(("Journal of the triad", format_journal(triad)))
     if report.failed and (watchers := vars(item).get("fakeserver_watchers")):
         leftovers, explain_stall = watchers
-        leftovers.note_failure()
+        leftovers.on_test_failed()
         if advice := explain_stall():
             _add_stall_section(report, advice)
     if call.when == "teardown":

@@ -9,7 +9,7 @@ from statistics import median
 
 from benchmarks import load, sites
 from benchmarks.pairs import Figure, Row, in_turn
-from palserver.web.listener import GUESTS, raise_descriptor_limit
+from palserver.web.listener import TRANSIENT_DESCRIPTORS, raise_descriptor_limit
 from tests.system.chaos.gauges import reading
 
 TTL_S = 3_600
@@ -48,7 +48,7 @@ def _operation_s(running, clients, operations, requests_per_operation):
 
 def desktops(rounds):
     """Measure renewals by TLS in a circle, each desktop with a connection of its own."""
-    if raise_descriptor_limit() < MANY + GUESTS:
+    if raise_descriptor_limit() < MANY + TRANSIENT_DESCRIPTORS:
         print("campus is left out: it needs `ulimit -Hn` of 18,000.", file=sys.stderr)
         return []
     with ExitStack() as stack:

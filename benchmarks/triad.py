@@ -22,9 +22,9 @@ from benchmarks.pairs import HEADING, in_turn
 from fakeserver import FakeTriad
 from palclient import Client
 from palserver.triad.configuration import DEFAULT_LEASE_S
-from palserver.triad.election.roster import Presence
-from palserver.triad.election.session import SERVERS
-from palserver.triad.etcd.member_config import ELECTION_MS
+from palserver.triad.election.roster import PublishedServerInfo
+from palserver.triad.election.session import SERVERS_PREFIX
+from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
 from tests.simulation.fake_triad.prove import at_least
 from tests.support.etcd.cluster import ETCD, Cluster, encoded
 from tests.support.etcd.triad import LIMIT_S, Triad
@@ -38,9 +38,14 @@ _numbers = count()
 def have_loaded(triad):
     """Whether all three servers have the table. A standby says so only in etcd."""
     time.sleep(0.2)
-    folder = f"/palserver/{triad.vendor}/{SERVERS}"
+    folder = f"/palserver/{triad.vendor}/{SERVERS_PREFIX}"
     found = triad.etcd.ask("kv/range", key=encoded(folder), range_end=encoded(f"{folder[:-1]}0"))
-    return sum(Presence.decode(b64decode(e["value"])).is_ready for e in found.get("kvs", ())) == 3
+    return (
+        sum(
+            PublishedServerInfo.decode(b64decode(e["value"])).is_ready for e in found.get("kvs", ())
+        )
+        == 3
+    )
 
 
 def failover_s(triad, *, with_leader=False):
@@ -114,7 +119,9 @@ def main():
     """Print the table."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.triad")
     parser.add_argument("--rounds", type=at_least(1), default=8)
-    parser.add_argument("--election-ms", type=at_least(100), default=ELECTION_MS, help="of etcd")
+    parser.add_argument(
+        "--election-ms", type=at_least(100), default=ELECTION_TIMEOUT_MS, help="of etcd"
+    )
     parser.add_argument("parts", nargs="*", choices=[*PARTS, []], default=[])
     options = parser.parse_args()
     say = partial(print, flush=True)

@@ -13,16 +13,16 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
-from fakeserver.arguments import add_triad_arguments, ini_of, triad_options
+from fakeserver.arguments import add_triad_arguments, build_triad_kwargs, format_client_ini
 from fakeserver.backends.interpreter import require_packages
-from fakeserver.backends.triad_config import TriadConfig, TriadOptions, plan_triad
-from fakeserver.model.config import Settings
-from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
+from fakeserver.backends.triad_config import TriadConfig, TriadOptions, build_triad_config
+from fakeserver.model.config import NodeSettings
+from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
 from fakeserver.runtime.main import run_node
-from fakeserver.runtime.signals import on_termination, wait_for
+from fakeserver.runtime.signals import on_termination, wait_for_stop
 from palclient.errors import ConfigError
 from palclient.flags import RepeatedFlagDetector, explain_overridden
-from palserver.model.addresses import named
+from palserver.model.addresses import format_server_name
 from palserver.model.roles import ROLES
 
 
@@ -37,11 +37,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _print_notes(options)
         require_packages()
         if options.listen:
-            return _run_here(options)
-        return _run_one(options) if options.node else _run_triad(options)
+            return _run_network_node(options)
+        return _run_loopback_node(options) if options.node else _run_triad(options)
     except (FakeTriadError, ConfigError) as error:
         print(error, file=sys.stderr)
-        return EXIT_REFUSED
+        return EXIT_REJECTED
     except ValueError as error:
         # Messages name the arguments of FakeTriad.
         parser.error(re.sub(r"\b(ttl|heartbeat)_s[= ]", r"--\1 ", str(error)))
@@ -50,71 +50,81 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _print_notes(options: argparse.Namespace) -> None:
     """Print the hosts that loopback addresses replace, and the problems of the options file."""
     if options.license or options.options:
-        from fakeserver.backends.triad_config import loopback_note, options_problems
+        from fakeserver.backends.triad_config import format_loopback_notice, list_file_warnings
 
-        if options.license and not options.listen and (note := loopback_note(options.license)):
+        if (
+            options.license
+            and not options.listen
+            and (note := format_loopback_notice(options.license))
+        ):
             print(note, file=sys.stderr)
-        for problem in options_problems(options.options, options.license):
+        for problem in list_file_warnings(options.options, options.license):
             print(problem, file=sys.stderr)
 
 
-def _run_here(options: argparse.Namespace) -> int:
+def _run_network_node(options: argparse.Namespace) -> int:
     """Run the node of this machine's SERVER line, for the network."""
     from fakeserver.backends import network
 
     if not options.license:
         raise ValueError("--listen needs --license.")
     if not options.tls_ca:
-        network.check_secret()
-    config = _plan(options)
-    hostids = network.own_hostids(options.hostid or ())
-    host = network.find_host(config, hostids, options.node)
-    settings = _settings(options, config, host.role.value)
-    settings = replace(settings, hostids=host.owned(hostids), names=host.names)
-    return _run(settings, host.bind())
+        network.require_shared_secret()
+    config = _load_triad_config(options)
+    hostids = network.list_local_hostids(options.hostid or ())
+    host = network.find_local_host(config, hostids, options.node)
+    settings = _build_node_settings(options, config, host.role.value)
+    settings = replace(settings, hostids=host.with_address_hostid(hostids), names=host.aliases)
+    return _run_on_socket(settings, host.bind())
 
 
-def _run_one(options: argparse.Namespace) -> int:
+def _run_loopback_node(options: argparse.Namespace) -> int:
     """Run one node. The other two are started elsewhere with the same arguments."""
-    from fakeserver.http.ports import bound, first_free
+    from fakeserver.http.ports import bind_default_port, bind_socket
 
-    settings = _settings(options, _plan(options), options.node)
+    settings = _build_node_settings(options, _load_triad_config(options), options.node)
     if options.hostid:
         settings = replace(settings, hostids=tuple(options.hostid))
     host, port = settings.address
-    return _run(settings, bound(host, port) if port else first_free(host))
+    return _run_on_socket(settings, bind_socket(host, port) if port else bind_default_port(host))
 
 
-def _run(settings: Settings, listener: socket.socket) -> int:
+def _run_on_socket(settings: NodeSettings, listener: socket.socket) -> int:
     """Run a node on a bound socket, whose port may have been chosen only at bind time (T13)."""
     here = (settings.address[0], listener.getsockname()[1])
     triad = tuple(here if each == settings.address else each for each in settings.triad)
     settings = replace(settings, triad=triad)
-    ready = f"{settings.role} {named(settings.address)}"
+    ready = f"{settings.role} {format_server_name(settings.address)}"
     return run_node(settings, listener, is_child=False, ready_line=ready)
 
 
-def _plan(options: argparse.Namespace) -> TriadConfig:
+def _load_triad_config(options: argparse.Namespace) -> TriadConfig:
     """Return the configuration of the triad, from its license file (T12) or from ``--triad``."""
-    given = triad_options(options)
+    given = build_triad_kwargs(options)
     folder = given.pop("state_dir")
     del given["access_key"]
     if not options.license:
         if not (options.triad and folder):
             raise ValueError("--node needs --triad and --state-dir, or --license.")
-        given |= _servers(options.triad)
-    return plan_triad(TriadOptions(**given, is_on_network=options.listen))
+        given |= _parse_triad_flag(options.triad)
+    return build_triad_config(TriadOptions(**given, is_on_network=options.listen))
 
 
-def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Settings:
+def _build_node_settings(
+    options: argparse.Namespace, config: TriadConfig, role: str
+) -> NodeSettings:
     """Return the settings of one node."""
-    from fakeserver.backends.credentials import given_credentials, with_server_key
+    from fakeserver.backends.credentials import build_node_credentials, with_server_key
     from fakeserver.runtime.authentication import check_certificate
 
     triad = tuple((host, port or 0) for host, port in config.addresses)
-    cluster, folder = _state(options, list(map(named, triad)), role)
-    settings = config.settings(role=role, triad=triad, cluster=cluster, folder=str(folder))
-    own = given_credentials(options.tls_cert, options.tls_key, options.tls_ca)
+    cluster, folder = _resolve_cluster_and_state_dir(
+        options, list(map(format_server_name, triad)), role
+    )
+    settings = config.build_node_settings(
+        role=role, triad=triad, cluster=cluster, folder=str(folder)
+    )
+    own = build_node_credentials(options.tls_cert, options.tls_key, options.tls_ca)
     if options.server_key is not None:
         own = with_server_key(own, options.server_key, options.license)
     settings = replace(settings, credentials=replace(own, access_key=options.access_key or ""))
@@ -122,10 +132,12 @@ def _settings(options: argparse.Namespace, config: TriadConfig, role: str) -> Se
     return settings
 
 
-def _state(options: argparse.Namespace, triad: list[str], role: str) -> tuple[str, Path]:
+def _resolve_cluster_and_state_dir(
+    options: argparse.Namespace, triad: list[str], role: str
+) -> tuple[str, Path]:
     """Return the cluster id and the folder of one node."""
-    from fakeserver.backends.state_dirs import find_folder, note_servers
-    from fakeserver.runtime.storage import cluster_of
+    from fakeserver.backends.state_dirs import find_state_dir, record_servers
+    from fakeserver.runtime.storage import read_cluster_id
     from palclient.directories import find_state_directory
 
     servers = ",".join(sorted(triad)) if options.license else options.triad
@@ -135,12 +147,12 @@ def _state(options: argparse.Namespace, triad: list[str], role: str) -> tuple[st
     if not (options.state_dir or options.cluster):
         node = triad[ROLES.index(role)]
         license_file = str(Path(options.license).absolute()) if options.listen else None
-        folder = find_folder(folder, node, triad, license_file)
-        note_servers(folder, node, triad)
-    return options.cluster or cluster_of(folder) or first, folder
+        folder = find_state_dir(folder, node, triad, license_file)
+        record_servers(folder, node, triad)
+    return options.cluster or read_cluster_id(folder) or first, folder
 
 
-def _servers(servername: str) -> dict[str, list[Any]]:
+def _parse_triad_flag(servername: str) -> dict[str, list[Any]]:
     from palclient.formats.servername import parse_servername
 
     endpoints = parse_servername(servername).endpoints
@@ -163,9 +175,9 @@ def _run_triad(options: argparse.Namespace) -> int:
     from fakeserver.triad import FakeTriad
 
     ended = SimpleQueue[None]()
-    with on_termination(lambda: ended.put(None)), FakeTriad(**triad_options(options)) as triad:
-        print(ini_of(triad.servername, options), flush=True)
-        wait_for(ended)
+    with on_termination(lambda: ended.put(None)), FakeTriad(**build_triad_kwargs(options)) as triad:
+        print(format_client_ini(triad.servername, options), flush=True)
+        wait_for_stop(ended)
     return 0
 
 

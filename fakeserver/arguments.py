@@ -8,13 +8,13 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from fakeserver.model.config import GRANTS
+from fakeserver.model.config import GRANT_MODES
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 from palclient.formats.access_key import INI_KEY, is_valid_in_header
 
 
 def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments that `triad_options` reads."""
+    """Add the arguments that `build_triad_kwargs` reads."""
     seats = parser.add_mutually_exclusive_group()
     seats.add_argument(
         "--feature",
@@ -50,8 +50,8 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--grants",
-        choices=GRANTS,
-        default=GRANTS[0],
+        choices=GRANT_MODES,
+        default=GRANT_MODES[0],
         help="whether a new master inherits all grants or starts empty, as in FLEXnet",
     )
     parser.add_argument(
@@ -63,7 +63,7 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--fsync", action="store_true", help="flush each record to disk")
 
 
-def triad_options(options: argparse.Namespace) -> dict[str, Any]:
+def build_triad_kwargs(options: argparse.Namespace) -> dict[str, Any]:
     """Return the parsed arguments as keyword arguments of `fakeserver.FakeTriad`."""
     return {
         "features": dict(options.feature),
@@ -79,7 +79,7 @@ def triad_options(options: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-def ini_of(servername: str, options: argparse.Namespace) -> str:
+def format_client_ini(servername: str, options: argparse.Namespace) -> str:
     """Return the lines of an INI file for the clients of the triad."""
     key = f"\n{INI_KEY}={options.access_key}" if options.access_key else ""
     return f"[Network]\nSERVERNAME={servername}{key}"

@@ -21,19 +21,19 @@ from urllib.parse import parse_qsl, unquote
 
 from fakeserver import page
 from fakeserver.fake_node import FakeNode
-from fakeserver.faults.catalog import describe_all
+from fakeserver.faults.catalog import describe_faults
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.page.snapshot import holders, node_state
-from fakeserver.page.updates import Updates
+from fakeserver.page.snapshot import describe_node, read_holders_page
+from fakeserver.page.updates import DashboardBroadcaster
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
 from palserver.model.roles import ROLES
 
-BODY_LIMIT_BYTES = 64 * 1024  # a fault takes about fifty
-IDLE_LIMIT_S = 60.0  # idle time after which a connection is closed
-SEND_LIMIT_S = 5.0  # time after which a page that does not read is dropped
-OWN_NAMES = frozenset({"127.0.0.1", "localhost", "[::1]"})
-PROCESS_VERBS = ("kill", "stop", "restart", "pause", "resume")
+MAX_BODY_BYTES = 64 * 1024  # a fault takes about fifty
+IDLE_TIMEOUT_S = 60.0  # idle time after which a connection is closed
+SEND_TIMEOUT_S = 5.0  # time after which a page that does not read is dropped
+LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "[::1]"})
+PROCESS_ACTIONS = ("kill", "stop", "restart", "pause", "resume")
 
 
 class ControlRefused(Exception):
@@ -60,7 +60,7 @@ class Control:
 
     def __init__(self, triad: FakeTriad, *, port: int = 0) -> None:
         self.acts = ControlActions(triad)
-        self._updates = Updates(triad)
+        self._updates = DashboardBroadcaster(triad)
         try:
             handler = partial(ControlRequestHandler, self.acts, self._updates)
             self._server = _ControlServer(("127.0.0.1", port), handler)
@@ -120,7 +120,7 @@ class ControlActions:
             raise ControlRefused(404, detail)
         with self._lock:
             try:
-                return self._act(method, *parts[1:], body=body)
+                return self._dispatch(method, *parts[1:], body=body)
             except (ValueError, TypeError) as error:
                 raise ControlRefused(400, str(error)) from error
             except NotImplementedError as error:
@@ -128,12 +128,12 @@ class ControlActions:
             except FakeTriadError as error:
                 raise ControlRefused(409, str(error)) from error
 
-    def _act(self, method: str, *parts: str, body: Mapping[str, Any]) -> dict[str, Any]:
+    def _dispatch(self, method: str, *parts: str, body: Mapping[str, Any]) -> dict[str, Any]:
         match method, *parts:
             case _, "nodes", role, *rest if role in ROLES:
-                return self._node_action(method, self._triad.node(role), rest, body)
+                return self._dispatch_node(method, self._triad.node(role), rest, body)
             case "GET", *what:
-                return self._read(what, body)
+                return self._dispatch_get(what, body)
             case "POST", "reset":
                 self._triad.reset()
             case "POST", "reread":
@@ -146,27 +146,29 @@ class ControlActions:
                 for node in self._triad.nodes:
                     node.heal(name, body.get("target", ""))
             case (("PUT" | "DELETE"), "links", a, b):
-                self._link(method, a, b, body)
+                self._update_link(method, a, b, body)
             case _:
-                raise _nothing_at(method, parts)
-        return self._state()
+                raise _not_found_error(method, parts)
+        return self._describe_triad()
 
-    def _read(self, parts: list[str], body: Mapping[str, Any]) -> dict[str, Any]:
+    def _dispatch_get(self, parts: list[str], body: Mapping[str, Any]) -> dict[str, Any]:
         match parts:
             case []:
-                return self._state()
+                return self._describe_triad()
             case ["journal"]:
                 return {"journal": [asdict(each) for each in self._triad.journal]}
             case ["report"]:
                 return {"report": list(self._triad.report())}
             case ["faults"]:
-                return {"faults": describe_all()}
+                return {"faults": describe_faults()}
             case ["holders"]:
-                return holders(self._triad, body.get("feature", ""), body.get("after", ""))
+                return read_holders_page(
+                    self._triad, body.get("feature", ""), body.get("after", "")
+                )
             case _:
-                raise _nothing_at("GET", parts)
+                raise _not_found_error("GET", parts)
 
-    def _node_action(
+    def _dispatch_node(
         self, method: str, node: FakeNode, rest: list[str], body: Mapping[str, Any]
     ) -> dict[str, Any]:
         match method, *rest:
@@ -176,14 +178,16 @@ class ControlActions:
                 return {"log": list(node.log_lines())}
             case "GET", "report":
                 return {"report": list(node.report())}
-            case "POST", verb if verb in PROCESS_VERBS:
+            case "POST", verb if verb in PROCESS_ACTIONS:
                 getattr(node, verb)()
             case "PUT", "isolated":
                 self._triad.isolate(node.role)
             case "DELETE", "faults":
                 node.heal()
             case "GET", "holders":
-                return holders(self._triad, body.get("feature", ""), body.get("after", ""))
+                return read_holders_page(
+                    self._triad, body.get("feature", ""), body.get("after", "")
+                )
             case "PUT", "faults", name:
                 node.play(name, **body)
             case "DELETE", "faults", name:
@@ -191,9 +195,9 @@ class ControlActions:
             case _:
                 detail = f"A node has no {method} {'/'.join(rest)}".rstrip()
                 raise ControlRefused(404, f"{detail}.")
-        return _state_of(node)
+        return _describe_node(node)
 
-    def _link(self, method: str, a: str, b: str, body: Mapping[str, Any]) -> None:
+    def _update_link(self, method: str, a: str, b: str, body: Mapping[str, Any]) -> None:
         if method == "DELETE":
             self._triad.mend(a, b)
             return
@@ -202,28 +206,30 @@ class ControlActions:
             raise ControlRefused(400, "A link takes one member, 'one_way', true or false.")
         self._triad.partition(a, b, one_way=one_way)
 
-    def _state(self) -> dict[str, Any]:
-        nodes = {node.role: _state_of(node) for node in self._triad.nodes}
+    def _describe_triad(self) -> dict[str, Any]:
+        nodes = {node.role: _describe_node(node) for node in self._triad.nodes}
         return {"servername": self._triad.servername, "nodes": nodes}
 
 
-def _nothing_at(method: str, parts: Sequence[str]) -> ControlRefused:
+def _not_found_error(method: str, parts: Sequence[str]) -> ControlRefused:
     return ControlRefused(404, f"There is no {method} /control/{'/'.join(parts)}.")
 
 
-def _state_of(node: FakeNode) -> dict[str, Any]:
+def _describe_node(node: FakeNode) -> dict[str, Any]:
     asked_s = wall_s()
-    return node_state(node, node.inside("/v1/status"), asked_s=asked_s)
+    return describe_node(node, node.inside("/v1/status"), requested_at_s=asked_s)
 
 
 class ControlRequestHandler(BaseHTTPRequestHandler):
     """One connection to the control port."""
 
-    timeout = IDLE_LIMIT_S
+    timeout = IDLE_TIMEOUT_S
     protocol_version = "HTTP/1.1"
 
-    def __init__(self, acts: ControlActions, updates: Updates, *arguments: Any) -> None:
-        self._acts = acts
+    def __init__(
+        self, acts: ControlActions, updates: DashboardBroadcaster, *arguments: Any
+    ) -> None:
+        self._actions = acts
         self._updates = updates
         super().__init__(*arguments)
 
@@ -235,25 +241,25 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
         with suppress(ConnectionError):
             super().handle()
 
-    def _serve(self) -> None:
+    def _handle_request(self) -> None:
         try:
-            _check_source(self.headers, is_page=self.path == "/")
+            _check_origin(self.headers, is_page=self.path == "/")
             if (self.command, self.path) == ("GET", "/"):
-                self._reply(200, "text/html; charset=utf-8", page.content())
+                self._respond(200, "text/html; charset=utf-8", page.read_html())
             elif (self.command, self.path) == ("GET", "/control/events"):
-                self._send_events()
+                self._stream_events()
             else:
                 path, _, query = self.path.partition("?")
-                reply = self._acts.answer(
-                    self.command, path, {**_body(self), **dict(parse_qsl(query))}
+                reply = self._actions.answer(
+                    self.command, path, {**_read_json_body(self), **dict(parse_qsl(query))}
                 )
-                self._reply(200, "application/json", _encode(reply))
+                self._respond(200, "application/json", _encode_json(reply))
         except ControlRefused as refused:
             self.close_connection = True  # its body may not have been read
             problem = {"status": refused.status, "detail": str(refused)}
-            self._reply(refused.status, "application/problem+json", _encode(problem))
+            self._respond(refused.status, "application/problem+json", _encode_json(problem))
 
-    def _reply(self, status: int, kind: str, content: bytes) -> None:
+    def _respond(self, status: int, kind: str, content: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(content)))
@@ -263,18 +269,18 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def _end_headers(self) -> None:
-        self.send_header("Content-Security-Policy", page.policy())
+        self.send_header("Content-Security-Policy", page.content_security_policy())
         self.send_header("X-Content-Type-Options", "nosniff")
         self.send_header("Cache-Control", "no-store")
         self.end_headers()
 
-    def _send_events(self) -> None:
+    def _stream_events(self) -> None:
         """Send server-sent events until the page is closed, or does not read them."""
-        with self._updates.stream() as stream:
+        with self._updates.subscribe() as stream:
             if stream is None:
                 raise ControlRefused(503, "Too many pages are open. Close one.")
             self.close_connection = True
-            self.connection.settimeout(SEND_LIMIT_S)
+            self.connection.settimeout(SEND_TIMEOUT_S)
             self.send_response(200)
             self.send_header("Content-Type", "text/event-stream")
             self.send_header("Connection", "close")
@@ -283,14 +289,14 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
                 self.wfile.write(event)
 
     # Method names that http.server expects.
-    do_GET = do_PUT = do_POST = do_DELETE = _serve  # noqa: N815
+    do_GET = do_PUT = do_POST = do_DELETE = _handle_request  # noqa: N815
 
 
-def _encode(reply: Mapping[str, Any]) -> bytes:
+def _encode_json(reply: Mapping[str, Any]) -> bytes:
     return json.dumps(reply, default=str).encode("ascii") + b"\n"
 
 
-def _check_source(headers: Message, *, is_page: bool) -> None:
+def _check_origin(headers: Message, *, is_page: bool) -> None:
     """Raise ControlRefused for the requests of web pages other than our own.
 
     A browser names the page in ``Origin``, except when it only loads something. Then it says in
@@ -300,23 +306,23 @@ def _check_source(headers: Message, *, is_page: bool) -> None:
     name = host.rpartition(":")[0] or host
     site = "none" if is_page else headers.get("Sec-Fetch-Site", "none")
     if (
-        name.lower() not in OWN_NAMES
+        name.lower() not in LOOPBACK_HOSTS
         or headers.get("Origin", f"http://{host}") != f"http://{host}"
         or site not in {"none", "same-origin"}
     ):
         raise ControlRefused(403, "The control port refuses other web pages and other hosts.")
 
 
-def _body(request: BaseHTTPRequestHandler) -> dict[str, Any]:
+def _read_json_body(request: BaseHTTPRequestHandler) -> dict[str, Any]:
     """Return the JSON object in the body, or an empty one. Raises ControlRefused."""
     length = request.headers.get("Content-Length", "0")
     if (
         not length.isascii()
         or not length.isdecimal()
-        or int(length[:20]) > BODY_LIMIT_BYTES
+        or int(length[:20]) > MAX_BODY_BYTES
         or "Transfer-Encoding" in request.headers
     ):
-        raise ControlRefused(413, f"Content-Length must be at most {BODY_LIMIT_BYTES} bytes.")
+        raise ControlRefused(413, f"Content-Length must be at most {MAX_BODY_BYTES} bytes.")
     content = request.rfile.read(int(length))
     try:
         body = json.loads(content or b"{}")

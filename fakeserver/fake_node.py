@@ -14,31 +14,33 @@ from typing import Any, cast
 
 from fakeserver.backends.credentials import TriadCredentials
 from fakeserver.backends.in_process_node import InProcessNode
-from fakeserver.backends.subprocess_node import COMMAND_LIMIT_S, SubprocessNode
+from fakeserver.backends.subprocess_node import COMMAND_TIMEOUT_S, SubprocessNode
 from fakeserver.faults import catalog
 from fakeserver.faults.behavior import Fault
 from fakeserver.faults.catalog import FaultMethods, read_fault, to_json
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.runtime.authentication import peer_context
+from fakeserver.runtime.authentication import create_peer_tls_context
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
-from palserver.model.addresses import named
+from palserver.model.addresses import format_server_name
 
-ASK_LIMIT_S = 2.0  # a node that is not frozen answers within a millisecond
-POLL_S = 0.005  # an eightieth of the default failover time
-SETTLE_S = 0.05  # A command may wait this long for a node to settle; others wait for it.
+REQUEST_TIMEOUT_S = 2.0  # a node that is not frozen answers within a millisecond
+POLL_INTERVAL_S = 0.005  # an eightieth of the default failover time
+SETTLE_POLL_TIMEOUT_S = (
+    0.05  # A command may wait this long for a node to settle; others wait for it.
+)
 
 
-class _DefaultWait(float):
+class _DefaultTimeout(float):
     """Distinguishes the default timeout from an equal one that the caller has passed."""
 
 
-DEFAULT_WAIT_S: float = _DefaultWait(5.0)
+DEFAULT_TIMEOUT_S: float = _DefaultTimeout(5.0)
 
 
-def resolve_wait_s(timeout: float, node: FakeNode) -> float:
+def resolve_timeout_s(timeout: float, node: FakeNode) -> float:
     """Return the seconds to wait. pytest's ``--triad-heartbeat`` scales only the default."""
-    return timeout * node._wait_scale if timeout is DEFAULT_WAIT_S else timeout  # noqa: SLF001
+    return timeout * node._wait_scale if timeout is DEFAULT_TIMEOUT_S else timeout  # noqa: SLF001
 
 
 class FakeNode(FaultMethods):
@@ -58,7 +60,7 @@ class FakeNode(FaultMethods):
         credentials: TriadCredentials,
     ) -> None:
         self._process = process
-        self._note = note
+        self._append_to_journal = note
         self._credentials = credentials
         self._faults: tuple[Fault, ...] = ()
         self._is_stopping = False
@@ -74,7 +76,7 @@ class FakeNode(FaultMethods):
     @property
     def endpoint(self) -> str:
         """The node's entry in SERVERNAME, ``port@host``."""
-        return named((self.host, self.port))
+        return format_server_name((self.host, self.port))
 
     @property
     def pid(self) -> int | None:
@@ -124,16 +126,16 @@ class FakeNode(FaultMethods):
         """Whether the process is frozen."""
         return self._process.is_paused
 
-    def status(self, *, timeout: float = ASK_LIMIT_S) -> dict[str, Any] | None:
+    def status(self, *, timeout: float = REQUEST_TIMEOUT_S) -> dict[str, Any] | None:
         """Return the node's status, or None if no valid one arrives within ``timeout`` seconds."""
         status = self.get("/v1/status", timeout=timeout)
         return status if isinstance(status, dict) and "state" in status else None
 
-    def get(self, path: str, *, timeout: float = ASK_LIMIT_S) -> dict[str, Any] | None:
+    def get(self, path: str, *, timeout: float = REQUEST_TIMEOUT_S) -> dict[str, Any] | None:
         """Send a GET request and return its JSON body, or None after ``timeout`` seconds."""
         if not self._process.is_running or self._process.is_paused:
             return None
-        context = peer_context(self._process.settings)
+        context = create_peer_tls_context(self._process.settings)
         key = self._process.settings.credentials.access_key
         connection = (
             http.client.HTTPConnection(self.host, self.port, timeout=timeout)
@@ -159,11 +161,11 @@ class FakeNode(FaultMethods):
         return self.looking_inside(path, as_owner=as_owner)()
 
     def looking_inside(
-        self, path: str, *, as_owner: bool = False, timeout: float = COMMAND_LIMIT_S
+        self, path: str, *, as_owner: bool = False, timeout: float = COMMAND_TIMEOUT_S
     ) -> Callable[[], dict[str, Any] | None]:
         """Start ``inside`` without waiting. Return a function that waits for the result."""
         if not as_owner and not self._faults and not self._process.is_in_process:
-            return partial(self.get, path, timeout=min(timeout, ASK_LIMIT_S))
+            return partial(self.get, path, timeout=min(timeout, REQUEST_TIMEOUT_S))
         if not self._process.is_running or self._process.is_paused:
             return lambda: None
         try:
@@ -173,7 +175,7 @@ class FakeNode(FaultMethods):
 
         def receive() -> dict[str, Any] | None:
             with suppress(FakeTriadError):  # as above
-                reply = self._process.receive(number, limit_s=timeout)
+                reply = self._process.receive(number, timeout_s=timeout)
                 return cast("dict[str, Any] | None", reply["body"])
             return None
 
@@ -193,7 +195,7 @@ class FakeNode(FaultMethods):
     @property
     def last_words(self) -> str:
         """The node's error message if it exited on its own, otherwise an empty string."""
-        return self._process.last_words
+        return self._process.exit_message
 
     def entries(self) -> list[Entry]:
         """Return the node's own journal entries since its first start."""
@@ -204,7 +206,7 @@ class FakeNode(FaultMethods):
     def kill(self) -> None:
         """Send SIGKILL. The port refuses connections until ``restart``."""
         self._process.kill()
-        self._record("killed")
+        self._record_event("killed")
 
     def stop(self) -> None:
         """Stop the node gracefully. A master hands over first."""
@@ -213,7 +215,7 @@ class FakeNode(FaultMethods):
             self._process.stop()
         finally:
             self._is_stopping = False
-        self._record("stopped")
+        self._record_event("stopped")
 
     def restart(self) -> None:
         """Start the node with the same port and state, stopping it first if it is running.
@@ -234,7 +236,7 @@ class FakeNode(FaultMethods):
     def pause(self) -> None:
         """Freeze the process (SIGSTOP). The port accepts connections but never responds."""
         self._process.pause()
-        self._record("paused")
+        self._record_event("paused")
 
     def resume(self) -> None:
         """Resume a frozen process (SIGCONT). It first executes any pending commands."""
@@ -245,7 +247,7 @@ class FakeNode(FaultMethods):
         self._process.resume()
         for number in numbers:
             self._process.receive(number)
-        self._record("resumed")
+        self._record_event("resumed")
 
     def reread(self) -> None:
         """Reload the options file. A frozen node does so when it resumes.
@@ -257,14 +259,14 @@ class FakeNode(FaultMethods):
         elif self._process.is_running:
             self._process.execute("reload_options")
 
-    def wait_down(self, timeout: float = DEFAULT_WAIT_S) -> None:
+    def wait_down(self, timeout: float = DEFAULT_TIMEOUT_S) -> None:
         """Block until the process exits on its own. Raises FakeTriadError on timeout."""
-        timeout = resolve_wait_s(timeout, self)
+        timeout = resolve_timeout_s(timeout, self)
         deadline = now_s() + timeout
         while self._process.is_running:
             if now_s() > deadline:
                 raise FakeTriadError(f"The {self.role} still runs after {timeout:g} s.")
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
 
     # --- faults -----------------------------------------------------------------------------------
 
@@ -275,39 +277,39 @@ class FakeNode(FaultMethods):
     def add(self, new: Fault) -> None:
         """Inject a fault, replacing any active fault of the same kind."""
         # The round trip validates a fault that ``read_fault`` did not create.
-        new = catalog.from_json(to_json(catalog.with_id(new, str(uuid.uuid4()))))
-        self._credentials.issue(self._process.settings, new.behavior())
-        before, self._faults = self._faults, catalog.added(self._faults, new)
+        new = catalog.from_json(to_json(catalog.with_default_id(new, str(uuid.uuid4()))))
+        self._credentials.issue_for_fault(self._process.settings, new.behavior())
+        before, self._faults = self._faults, catalog.with_fault(self._faults, new)
         try:
             if self._process.is_running and not self._process.is_paused:
                 self._process.execute("play", fault=to_json(new))
         except (ValueError, NotImplementedError):
             self._faults = before
             raise
-        self._record(new.name, to_json(new)["settings"])
+        self._record_event(new.name, to_json(new)["settings"])
 
     def heal(self, name: str | None = None, detail: str = "") -> None:
         """Clear the named fault. With None, clear all faults and resume a frozen process.
 
         ``detail`` limits this to the faults of one feature or peer.
         """
-        self._faults = catalog.without(self._faults, name, detail) if name else ()
+        self._faults = catalog.without_fault(self._faults, name, detail) if name else ()
         if self._process.is_running and not self._process.is_paused:
             self._process.execute("heal", name=name, detail=detail)
         elif name is None:
             self.resume()
-        self._record("healed", {"fault": name} if name else {})
+        self._record_event("healed", {"fault": name} if name else {})
 
     def forget_faults(self) -> None:
         """Forget all faults before a reset, and resume a frozen process."""
         self._faults = ()
         self.resume()
 
-    def _record(self, name: str, facts: Any = None) -> None:
-        self._note(Entry(at_s=now_s(), node=self.role, name=name, facts=facts or {}))
+    def _record_event(self, name: str, facts: Any = None) -> None:
+        self._append_to_journal(Entry(at_s=now_s(), node=self.role, name=name, facts=facts or {}))
 
 
-def newest_master(statuses: dict[FakeNode, Any]) -> FakeNode | None:
+def find_newest_master(statuses: dict[FakeNode, Any]) -> FakeNode | None:
     """Return the serving node. If two nodes claim to serve, return the one in the higher term."""
     serving = [node for node, status in statuses.items() if is_serving(status or {})]
     return max(serving, key=lambda node: statuses[node]["term"], default=None)

@@ -22,9 +22,9 @@ from palclient.platforms.clock import monotonic
 from palclient.runtime import process_exit
 from palclient.runtime.blocking_runner import run
 
-OTHER_MACHINE = "0200DEADBEEF"
+OTHER_MACHINE_HOSTID = "0200DEADBEEF"
 # How long `move_clock` waits for a server that is down.
-HANDOVER_TIMEOUT_S = 3.0
+SOURCE_SWITCH_TIMEOUT_S = 3.0
 
 
 class LocalLicenses:
@@ -45,8 +45,8 @@ class LocalLicenses:
         self.path, self.trial_path = folder / "license.lic", folder / "trial.lic"
         self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
-        self._ahead_s, true_clock = 0.0, wall_clock.read_clock
-        patch(wall_clock, "read_clock", lambda: true_clock() + self._ahead_s)
+        self._clock_offset_s, true_clock = 0.0, wall_clock.read_clock
+        patch(wall_clock, "read_clock", lambda: true_clock() + self._clock_offset_s)
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -56,15 +56,15 @@ class LocalLicenses:
 
     def write(self, feature: str, *, other_machine: bool = False, **terms: Any) -> Path:
         """Write a license for this computer or another; ``terms`` are passed to ``Feature``."""
-        hostid = OTHER_MACHINE if other_machine else computer_id()
-        return self._issue(Feature(feature, **terms), hostid, self.path)
+        hostid = OTHER_MACHINE_HOSTID if other_machine else computer_id()
+        return self._write_license(Feature(feature, **terms), hostid, self.path)
 
     def write_trial(
         self, feature: str, *, days: int = 30, shipped: bool = False, **terms: Any
     ) -> Path:
         """Write a trial that lasts ``days`` from first use, to `trial_path` if ``shipped``."""
         path = self.trial_path if shipped else self.path
-        return self._issue(Feature(feature, trial_days=days, **terms), None, path)
+        return self._write_license(Feature(feature, trial_days=days, **terms), None, path)
 
     def issue(self, feature: str, *, days: int | None = None, **terms: Any) -> str:
         """Return the text of a license for this computer, as a shop does. Writes no file.
@@ -83,30 +83,30 @@ class LocalLicenses:
         that source has expired when the call returns. A lease on a node-locked license has also
         switched to its next source, which may block on a request.
         """
-        self._ahead_s += days * 86_400
+        self._clock_offset_s += days * 86_400
         sessions = [
             each for each in process_exit.list_seat_owners() if isinstance(each, ClusterSession)
         ]
         uses = [(each, use) for each in sessions for use in each.leases.list_offline_leases()]
         for session, use in uses:
             if not session.is_inherited and use.record.is_valid(monotonic()):
-                _let_pass(session, use, days * 86_400)
+                _fast_forward_lease(session, use, days * 86_400)
 
-    def _issue(self, feature: Feature, hostid: str | None, path: Path) -> Path:
+    def _write_license(self, feature: Feature, hostid: str | None, path: Path) -> Path:
         # Without a day of issue, since a test may move the clock to before today.
         text = issue_on(None, self.key, vendor="test", features=[feature], hostid=hostid)
         path.write_text(text, encoding="utf-8")
         return path
 
 
-def _let_pass(session: ClusterSession, use: OfflineLease, seconds: float) -> None:
+def _fast_forward_lease(session: ClusterSession, use: OfflineLease, seconds: float) -> None:
     """Bring the end of a lease nearer, which counts its time on a clock that no date changes."""
     record = use.record
     if record.grant.is_local and record.reacquire and not record.is_valid(monotonic() + seconds):
         # In real time the lease would have looked for a seat just before its end.
         with suppress(PalError):
             choice = LicenseSourceRefresher(
-                record, CheckoutTimeouts(timeout_s=HANDOVER_TIMEOUT_S), None
+                record, CheckoutTimeouts(timeout_s=SOURCE_SWITCH_TIMEOUT_S), None
             )
             run(choice.flow(), session.transport)
     with session.leases.lock:

@@ -14,8 +14,8 @@ from typing import NoReturn
 
 import httpx
 
-from fakeserver.backends.triad_config import checked_features
-from fakeserver.http.messages import Request, decode_target
+from fakeserver.backends.triad_config import validate_features
+from fakeserver.http.messages import HttpRequest, decode_target
 from fakeserver.http.server import HttpServer, Respond
 from fakeserver.model.events import (
     Answer,
@@ -30,16 +30,16 @@ from fakeserver.model.events import (
 from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
-from fakeserver.node.inactive import node_info
-from fakeserver.node.node import Node
+from fakeserver.node.inactive import extract_node_info
+from fakeserver.node.node import NodeStateMachine
 from palclient.formats.servername import parse_servername
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
 
-SERVERS = "27000@lic1,27000@lic2,27000@lic3"
+DEFAULT_SERVERNAME = "27000@lic1,27000@lic2,27000@lic3"
 EPOCH_S = 1767225600.0  # 2026-01-01, so that replies do not depend on the day
-ELECTION_LIMIT = 1_000  # ticks until all nodes know the master; it takes about ten
+MAX_ELECTION_TICKS = 1_000  # ticks until all nodes know the master; it takes about ten
 
 
 def answer(
@@ -63,12 +63,12 @@ def answer(
     # Here, so that the package can be imported where h11 is missing.
 
     check_ttl(ttl_s, DEFAULT_HEARTBEAT_S)
-    named = parse_servername(servers or SERVERS)
+    named = parse_servername(servers or DEFAULT_SERVERNAME)
     if not named.is_triad:
         raise ValueError(f"servers must name three servers, got {servers!r}.")
-    triad = _Triad(tuple(map(str, named.endpoints)), checked_features(features), ttl_s)
+    triad = _InMemoryTriad(tuple(map(str, named.endpoints)), validate_features(features), ttl_s)
     # Never opened: they only decode requests and encode replies.
-    decoders = {role: HttpServer(_Endpoint(triad, role)) for role in Role}
+    decoders = {role: HttpServer(_MockRequestHandler(triad, role)) for role in Role}
     standbys = tuple(zip(Role, named.endpoints, strict=True))[1:] if servers else ()
     # The nodes are not thread-safe, and clients call a blocking transport on several threads.
     lock = threading.Lock()
@@ -81,21 +81,21 @@ def answer(
         )
         replies: list[codec.Reply] = []
         with lock:
-            decoders[asked].answer(_decoded(request), replies.append)
+            decoders[asked].handle_request(_convert_request(request), replies.append)
         [reply] = replies
         content = b"" if request.method == "HEAD" else reply.body
-        return _response_type(request)(reply.status, headers=reply.headers, content=content)
+        return _get_response_class(request)(reply.status, headers=reply.headers, content=content)
 
     return respond
 
 
-class _Triad:
+class _InMemoryTriad:
     """Three nodes that settled on the primary as master; since then their clock stands still."""
 
     def __init__(self, names: tuple[str, ...], features: Mapping[str, int], ttl_s: float) -> None:
         self._now = 0.0
         self._nodes = {
-            role: Node(
+            role: NodeStateMachine(
                 FakeNodeConfig(
                     role=role,
                     triad=names,
@@ -111,7 +111,7 @@ class _Triad:
             )
             for role in Role
         }
-        for _ in range(ELECTION_LIMIT):
+        for _ in range(MAX_ELECTION_TICKS):
             if all(node.is_settled(self._now) for node in self._nodes.values()):
                 return
             role = min(Role, key=lambda role: self._nodes[role].wake_at)
@@ -135,36 +135,36 @@ class _Triad:
         return answers
 
 
-class _Endpoint:
+class _MockRequestHandler:
     """Passes the requests of an ``HttpServer`` to one node."""
 
-    def __init__(self, triad: _Triad, role: Role) -> None:
+    def __init__(self, triad: _InMemoryTriad, role: Role) -> None:
         self._triad = triad
         self._role = role
 
-    def begin(self, call: ClientCall, respond: Respond) -> None:
+    def submit(self, call: ClientCall, respond: Respond) -> None:
         """Answer a client's request before returning, so that there is nothing to cancel."""
-        respond(self._ask(call))
+        respond(self._execute(call))
 
-    def call_peer(self, message: Message) -> NoReturn:
+    def handle_peer_request(self, message: Message) -> NoReturn:
         """Refuse messages from outside: the other nodes are inside."""
         raise codec.Refused(f"A mock takes no {message.kind} message.", status=404)
 
     def node_info(self) -> dict[str, object]:
         """Return the members that every reply contains."""
-        return node_info(self._ask(ClientCall(request=Status())).body)
+        return extract_node_info(self._execute(ClientCall(request=Status())).body)
 
-    def _ask(self, call: ClientCall) -> Answer:
+    def _execute(self, call: ClientCall) -> Answer:
         # A standby refuses at once instead of parking the request, since no other master follows.
         asked = ClientCall(token=0, request=call.request)
         [answered] = self._triad.handle(self._role, asked)
         return answered
 
 
-def _decoded(request: httpx.Request) -> Request:
+def _convert_request(request: httpx.Request) -> HttpRequest:
 
     headers = [(name.lower(), value) for name, value in request.headers.raw]
-    return Request(
+    return HttpRequest(
         method=request.method,
         path=decode_target(request.url.raw_path),
         # The mock answers for every host.
@@ -173,7 +173,7 @@ def _decoded(request: httpx.Request) -> Request:
     )
 
 
-def _response_type(request: httpx.Request) -> type[httpx.Response]:
+def _get_response_class(request: httpx.Request) -> type[httpx.Response]:
     """Return the response class of the library that the request is from."""
     httpx2 = sys.modules.get("httpx2")
     if httpx2 is not None and isinstance(request, httpx2.Request):

@@ -12,22 +12,22 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from fakeserver.backends.launcher import TriadLauncher
-from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, plan_triad
+from fakeserver.backends.triad_config import LicenseFiles, TriadOptions, build_triad_config
 from fakeserver.fake_node import (
-    DEFAULT_WAIT_S,
-    POLL_S,
-    SETTLE_S,
+    DEFAULT_TIMEOUT_S,
+    POLL_INTERVAL_S,
+    SETTLE_POLL_TIMEOUT_S,
     FakeNode,
+    find_newest_master,
     is_serving,
-    newest_master,
-    resolve_wait_s,
+    resolve_timeout_s,
 )
-from fakeserver.faults.catalog import read_fault, with_id
+from fakeserver.faults.catalog import read_fault, with_default_id
 from fakeserver.faults.partition import Partition
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.journal import Entry, Journal, merged
+from fakeserver.runtime.journal import Entry, Journal, merge_journals
 from fakeserver.runtime.log_follower import LogFollower
 from palclient.formats.access_key import INI_KEY, is_valid_in_header
 from palserver.model.roles import ROLES
@@ -106,7 +106,7 @@ class FakeTriad:
         if access_key is not None and not is_valid_in_header(access_key):
             raise ValueError("access_key must be one word of ASCII letters, digits and signs.")
         self._access_key = access_key or ""
-        self._plan = plan_triad(
+        self._config = build_triad_config(
             TriadOptions(
                 features=features,
                 license_file=license_file,
@@ -121,27 +121,29 @@ class FakeTriad:
                 grants=grants,
             )
         )
-        self._launch = partial(
+        self._create_launcher = partial(
             TriadLauncher, state_dir=state_dir, in_process=in_process, signed=signed, tls=tls
         )
-        self._start = _check_start(start)
+        self._initial_roles = _validate_start_roles(start)
         self._nodes: tuple[FakeNode, ...] = ()
-        self._entries: list[Entry] = []
-        self._since_s = LONG_AGO
+        self._control_entries: list[Entry] = []
+        self._last_reset_s = LONG_AGO
         self._launcher: TriadLauncher | None = None
-        self._close: weakref.finalize[..., FakeTriad] | None = None
+        self._finalizer: weakref.finalize[..., FakeTriad] | None = None
 
     def __enter__(self) -> Self:
         if self._nodes:
             raise FakeTriadError("This triad was already started; create another.")
-        self._launcher = launcher = self._launch(self._plan, access_key=self._access_key)
-        self._close = weakref.finalize(self, launcher.close)  # also called when the program exits
+        self._launcher = launcher = self._create_launcher(self._config, access_key=self._access_key)
+        self._finalizer = weakref.finalize(
+            self, launcher.close
+        )  # also called when the program exits
         self._nodes = tuple(
-            FakeNode(each, self._entries.append, launcher.credentials)
+            FakeNode(each, self._control_entries.append, launcher.credentials)
             for each in launcher.processes
         )
         try:
-            launcher.start(self._start)
+            launcher.start(self._initial_roles)
         except BaseException:
             self.close()
             raise
@@ -152,13 +154,13 @@ class FakeTriad:
 
     def close(self) -> None:
         """Kill all nodes. Equivalent to leaving the ``with`` block."""
-        if self._close is not None:
-            self._close()
+        if self._finalizer is not None:
+            self._finalizer()
 
     @property
     def is_open(self) -> bool:
         """Whether the ``with`` block is active."""
-        return self._close is not None and self._close.alive
+        return self._finalizer is not None and self._finalizer.alive
 
     @property
     def nodes(self) -> tuple[FakeNode, FakeNode, FakeNode]:
@@ -205,28 +207,30 @@ class FakeTriad:
 
         Includes license lines that have expired or are not yet valid.
         """
-        return self._plan.features
+        return self._config.features
 
     @property
     def ttl_s(self) -> float:
         """The lease TTL in seconds."""
-        return self._plan.ttl_s
+        return self._config.ttl_s
 
     @property
     def journal(self) -> Journal:
         """Return the events of the triad in order, since the last ``reset``."""
-        parts = [*(node.entries() for node in self.nodes), self._entries]
-        return merged([entry for entry in part if entry.at_s >= self._since_s] for part in parts)
+        parts = [*(node.entries() for node in self.nodes), self._control_entries]
+        return merge_journals(
+            [entry for entry in part if entry.at_s >= self._last_reset_s] for part in parts
+        )
 
     def follow(self) -> LogFollower:
         """Return a reader of the journal and the report logs, starting at their latest entries."""
         folders = {node.role: node.folder for node in self.nodes}
-        return LogFollower(folders, self._entries, lambda: self._since_s)
+        return LogFollower(folders, self._control_entries, lambda: self._last_reset_s)
 
     def report(self) -> tuple[dict[str, Any], ...]:
         """Return the merged report logs of all masters since the last ``reset``."""
         lines = [line for node in self.nodes for line in node.report()]
-        new = [line for line in lines if line["at_s"] >= self._since_s]
+        new = [line for line in lines if line["at_s"] >= self._last_reset_s]
         return tuple(sorted(new, key=lambda line: line["at_s"]))
 
     def status(self) -> dict[str, dict[str, Any]]:
@@ -259,10 +263,10 @@ class FakeTriad:
 
     def usage_page(self, after: int) -> dict[str, Any]:
         """Return one page of ``GET /v1/usage``. ``after`` is the protocol's pagination cursor."""
-        master = self._master()
+        master = self._find_master()
         page = None if master is None else master.inside(f"/v1/usage?after={after}", as_owner=True)
         if page is None or "features" not in page:
-            raise NotServing(f"No node serves: {self._node_states()}.")
+            raise NotServing(f"No node serves: {self._format_node_states()}.")
         return page
 
     def node(self, role: str) -> FakeNode:
@@ -300,7 +304,7 @@ class FakeTriad:
 
     def play(self, name: str, **settings: object) -> None:
         """Inject the named fault on all three nodes, so that it persists across a failover."""
-        fault = with_id(read_fault(name, settings), str(uuid.uuid4()))
+        fault = with_default_id(read_fault(name, settings), str(uuid.uuid4()))
         for node in self.nodes:
             node.add(fault)
 
@@ -318,8 +322,8 @@ class FakeTriad:
         assert self._launcher is not None
         for node in self.nodes:
             node.forget_faults()
-        self._since_s = self._launcher.reset(self._start)
-        self._entries.clear()
+        self._last_reset_s = self._launcher.reset(self._initial_roles)
+        self._control_entries.clear()
 
     def reread(self) -> None:
         """Make all running nodes reload the options file. A frozen node does so when it resumes.
@@ -339,31 +343,31 @@ class FakeTriad:
 
     def write_license(self, path: str | os.PathLike[str]) -> Path:
         """Write a license file for this triad, with three SERVER lines and signed features."""
-        written, text = Path(path), self._plan.license_text
+        written, text = Path(path), self._config.license_text
         if text is None:
-            from fakeserver.model.license_files import written_license
+            from fakeserver.model.license_files import generate_license
 
             addresses = [(node.host, node.port) for node in self.nodes]
-            text = written_license(
-                addresses, self._plan.features, primary_is_master=self._plan.primary_is_master
+            text = generate_license(
+                addresses, self._config.features, primary_is_master=self._config.primary_is_master
             )
         written.write_text(text, encoding="utf-8", newline="")
         return written
 
-    def wait_for_master(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
+    def wait_for_master(self, timeout: float = DEFAULT_TIMEOUT_S) -> FakeNode:
         """Wait for a master and return it. Raises NotServing after ``timeout`` seconds."""
-        return self._wait(self._master, timeout, "No node serves")
+        return self._poll_for_master(self._find_master, timeout, "No node serves")
 
-    def wait_until_serving(self, timeout: float = DEFAULT_WAIT_S) -> FakeNode:
+    def wait_until_serving(self, timeout: float = DEFAULT_TIMEOUT_S) -> FakeNode:
         """Block until there is a master and all other running nodes follow it. Return the master.
 
         The triad can then survive the loss of a node. Raises NotServing if this does not happen
         within ``timeout`` seconds.
         """
         failure = "No node serves with all running nodes following it"
-        return self._wait(self._followed_master, timeout, failure, settled=True)
+        return self._poll_for_master(self._find_stable_master, timeout, failure, settled=True)
 
-    def _wait(
+    def _poll_for_master(
         self,
         find: Callable[[], FakeNode | None],
         timeout: float,
@@ -372,22 +376,22 @@ class FakeTriad:
         settled: bool = False,
     ) -> FakeNode:
         """Poll until ``find`` returns a node. With ``settled``, all nodes must serve or follow."""
-        timeout = resolve_wait_s(timeout, self.primary)
+        timeout = resolve_timeout_s(timeout, self.primary)
         deadline = now_s() + timeout
         while True:
             if settled and self._launcher is not None and self.is_open:
-                self._launcher.wait_settled(min(SETTLE_S, max(timeout, 0.0)))
+                self._launcher.wait_settled(min(SETTLE_POLL_TIMEOUT_S, max(timeout, 0.0)))
             master = find()
             if master is not None:
                 return master
             if now_s() > deadline:
-                raise NotServing(f"{failure} after {timeout:g} s: {self._node_states()}.")
-            time.sleep(POLL_S)
+                raise NotServing(f"{failure} after {timeout:g} s: {self._format_node_states()}.")
+            time.sleep(POLL_INTERVAL_S)
 
-    def _master(self) -> FakeNode | None:
-        return newest_master({node: node.inside("/v1/status") for node in self.nodes[:2]})
+    def _find_master(self) -> FakeNode | None:
+        return find_newest_master({node: node.inside("/v1/status") for node in self.nodes[:2]})
 
-    def _followed_master(self) -> FakeNode | None:
+    def _find_stable_master(self) -> FakeNode | None:
         """Return the serving node if all others that run follow it, in the same term."""
         requests = [(node, node.looking_inside("/v1/status")) for node in self.nodes]
         statuses = {node: status for node, find in requests if "state" in (status := find() or {})}
@@ -397,14 +401,14 @@ class FakeTriad:
         terms = {status["term"] for status in statuses.values()}
         return masters[0] if len(masters) == len(terms) == 1 and is_followed else None
 
-    def _node_states(self) -> str:
+    def _format_node_states(self) -> str:
         states = [(node, node.last_words and f" ({node.last_words})") for node in self.nodes]
         return ", ".join(
             f"{node.role} ({node.endpoint}) is {node.state}{why}" for node, why in states
         )
 
 
-def _check_start(start: Sequence[str]) -> tuple[str, ...]:
+def _validate_start_roles(start: Sequence[str]) -> tuple[str, ...]:
     unknown = [role for role in start if role not in ROLES]
     if unknown or len(set(start)) != len(start):
         raise ValueError(

@@ -17,17 +17,17 @@ class Clock(NamedTuple):
     elapsed_s: Callable[[], float]
 
 
-CURRENT: ContextVar[Clock | None] = ContextVar("clock", default=None)
+CLOCK_OVERRIDE: ContextVar[Clock | None] = ContextVar("clock", default=None)
 """Replaces the system's clock. Tasks and timers inherit it, so each server can have its own."""
 
 
 def wall_s() -> float:
     """Return the seconds since 1970."""
-    clock = CURRENT.get()
+    clock = CLOCK_OVERRIDE.get()
     return time.time() if clock is None else clock.wall_s()
 
 
 def elapsed_s() -> float:
     """Return the seconds since some moment before the start of this process."""
-    clock = CURRENT.get()
+    clock = CLOCK_OVERRIDE.get()
     return monotonic() if clock is None else clock.elapsed_s()

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fakeserver.faults.behavior import Behavior
-from fakeserver.model.config import Credentials, Settings
+from fakeserver.model.config import NodeCredentials, NodeSettings
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.runtime.authentication import issued_file
-from fakeserver.runtime.license_source import stand_in
+from fakeserver.runtime.authentication import fault_credential_path
+from fakeserver.runtime.license_source import format_test_license_line
 from palclient.errors import ConfigError
 from palclient.platforms.files import open_private
 from palserver.model.roles import Role
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from palclient.licenses.file.signing import SigningKey
 
-VARIABLE = "FAKESERVER_SECRET"
-LEAST_CHARACTERS = 16
+SECRET_VARIABLE = "FAKESERVER_SECRET"
+MIN_SECRET_LENGTH = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,30 +40,30 @@ class TriadCredentials:
         license_until: returns the signed license for an expiry date; None without signatures.
     """
 
-    nodes: tuple[Credentials, ...]
+    nodes: tuple[NodeCredentials, ...]
     publisher: SigningKey | None = None
     ca_file: Path | None = None
     authority: trustme.CA | None = None
-    license_until: Callable[[str], str] | None = None
+    issue_license: Callable[[str], str] | None = None
 
     @property
     def publisher_keys(self) -> tuple[str, ...]:
         """The public key of the test publisher; none without signatures."""
         return () if self.publisher is None else (self.publisher.public.hex(),)
 
-    def issue(self, settings: Settings, behavior: Behavior) -> None:
+    def issue_for_fault(self, settings: NodeSettings, behavior: Behavior) -> None:
         """Write the license or certificate that a fault needs. A node cannot sign them itself."""
         signing, tls = behavior.signing, behavior.tls
-        if self.license_until and signing and signing.license_expiry:
-            text = self.license_until(signing.license_expiry)
-            issued_file(settings, signing).write_text(text, "utf-8")
+        if self.issue_license and signing and signing.license_expiry:
+            text = self.issue_license(signing.license_expiry)
+            fault_credential_path(settings, signing).write_text(text, "utf-8")
         if self.authority and tls and tls.is_enabled:
-            issuer = self.authority if tls.is_trusted else _new_authority()
+            issuer = self.authority if tls.is_trusted else _create_ca()
             issued = issuer.issue_cert(tls.host or settings.address[0], not_after=tls.not_after)
-            _write_certificate(issued, issued_file(settings, tls))
+            _write_certificate(issued, fault_credential_path(settings, tls))
 
 
-def new_credentials(
+def generate_credentials(
     folder: Path,
     hosts: Sequence[str],
     *,
@@ -78,16 +78,16 @@ def new_credentials(
     keys: tuple[str, ...] = ("", "", "")
     license_until = publisher = None
     if is_signed:
-        keys, license_until, publisher = _signing_keys(features, license_files)
+        keys, license_until, publisher = _generate_signing_keys(features, license_files)
     license_text = license_until("permanent") if license_until else ""
     certificates: tuple[str, ...] = ("", "", "")
     authority = ca_file = None
     if has_tls:
-        authority = _new_authority()
-        ca_file, certificates = _certificates(authority, folder, hosts)
+        authority = _create_ca()
+        ca_file, certificates = _issue_certificates(authority, folder, hosts)
     return TriadCredentials(
         nodes=tuple(
-            Credentials(
+            NodeCredentials(
                 secret=secret,
                 signing_key=key,
                 license_text=license_text,
@@ -100,11 +100,11 @@ def new_credentials(
         publisher=publisher,
         ca_file=ca_file,
         authority=authority,
-        license_until=license_until,
+        issue_license=license_until,
     )
 
 
-def shared_secret() -> str:
+def load_shared_secret() -> str:
     """Return the secret of nodes that are started one by one.
 
     It is in ``FAKESERVER_SECRET``, else in a file of the user, which the first node creates. Fake
@@ -113,46 +113,48 @@ def shared_secret() -> str:
     Raises:
         FakeTriadError: The secret is too short, or the file cannot be written.
     """
-    given = os.environ.get(VARIABLE)
+    given = os.environ.get(SECRET_VARIABLE)
     if given is None:
         from palclient.directories import find_state_directory
 
         path = find_state_directory("fakeserver") / "secret"
         try:
-            given = _read_or_create(path).strip()
+            given = _read_or_create_secret(path).strip()
         except OSError as error:
             raise FakeTriadError(
                 f"The secret of the nodes cannot be kept in {path}: {error.strerror}. Set"
-                f" {VARIABLE} to the same text for all three nodes."
+                f" {SECRET_VARIABLE} to the same text for all three nodes."
             ) from error
         where = str(path)
     else:
-        where = VARIABLE
-    if len(given) < LEAST_CHARACTERS or not given.isascii() or not given.isprintable():
+        where = SECRET_VARIABLE
+    if len(given) < MIN_SECRET_LENGTH or not given.isascii() or not given.isprintable():
         raise FakeTriadError(
-            f"The secret in {where} must have at least {LEAST_CHARACTERS} printable ASCII"
+            f"The secret in {where} must have at least {MIN_SECRET_LENGTH} printable ASCII"
             " characters."
         )
     return given
 
 
-def given_credentials(certificate: str, key_file: str, ca_file: str) -> Credentials:
+def build_node_credentials(certificate: str, key_file: str, ca_file: str) -> NodeCredentials:
     """Return the credentials of a node that is started alone.
 
     With certificates the nodes need no secret, but one that is set is still used.
 
     Raises:
         ValueError: Certificate and authority are not given together.
-        FakeTriadError: See ``shared_secret``.
+        FakeTriadError: See ``load_shared_secret``.
     """
     if not (certificate and ca_file) and (certificate or key_file or ca_file):
         raise ValueError("--tls-cert and --tls-ca must be given together.")
-    secret = shared_secret() if not ca_file or os.environ.get(VARIABLE) else ""
+    secret = load_shared_secret() if not ca_file or os.environ.get(SECRET_VARIABLE) else ""
     paths = [path and str(Path(path).absolute()) for path in (certificate, key_file, ca_file)]
-    return Credentials(secret=secret, certificate=paths[0], key_file=paths[1], ca_file=paths[2])
+    return NodeCredentials(secret=secret, certificate=paths[0], key_file=paths[1], ca_file=paths[2])
 
 
-def with_server_key(own: Credentials, key_file: str, license_file: str | None) -> Credentials:
+def with_server_key(
+    own: NodeCredentials, key_file: str, license_file: str | None
+) -> NodeCredentials:
     """Return the credentials of a node that signs its replies (K1).
 
     Raises:
@@ -177,7 +179,7 @@ def with_server_key(own: Credentials, key_file: str, license_file: str | None) -
     return replace(own, signing_key=key.private.private_bytes_raw().hex(), license_text=read.text)
 
 
-def _read_or_create(path: Path) -> str:
+def _read_or_create_secret(path: Path) -> str:
     """Return the content of the file, which only its owner can read; create it if missing."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -191,14 +193,14 @@ def _read_or_create(path: Path) -> str:
     return path.read_text("ascii", "replace")
 
 
-def _signing_keys(
+def _generate_signing_keys(
     features: Mapping[str, int], license_files: Collection[str]
 ) -> tuple[tuple[str, ...], Callable[[str], str], SigningKey]:
     """Return the private keys of the nodes, ``license_until``, and the publisher's key."""
     from fakeserver.model.license_files import format_license
     from palclient.licenses.file.reader import read_license_file
     from palclient.licenses.file.signing import new_key
-    from palserver.licensing.rules.pool_lines import licensed_lines
+    from palserver.licensing.rules.pool_lines import build_pool_lines
 
     publisher, servers = new_key(), [new_key() for _ in Role]
     lines = [
@@ -207,20 +209,20 @@ def _signing_keys(
     ]
     private = tuple(key.private.private_bytes_raw().hex() for key in servers)
     terms = {
-        stand_in(name, line)
+        format_test_license_line(name, line)
         for path in license_files
-        for name, pool in licensed_lines(read_license_file(path), strict=False).items()
+        for name, pool in build_pool_lines(read_license_file(path), strict=False).items()
         for line in pool
     }
 
     def license_until(expiry: str) -> str:
         more = sorted(terms) if expiry == "permanent" else ()
-        return format_license(lines, features, publisher, "999.0", expiry, more=more)
+        return format_license(lines, features, publisher, "999.0", expiry, extra_lines=more)
 
     return private, license_until, publisher
 
 
-def _new_authority() -> trustme.CA:
+def _create_ca() -> trustme.CA:
     try:
         import trustme
     except ImportError as error:
@@ -230,7 +232,7 @@ def _new_authority() -> trustme.CA:
     return trustme.CA()
 
 
-def _certificates(
+def _issue_certificates(
     authority: trustme.CA, folder: Path, hosts: Sequence[str]
 ) -> tuple[Path, tuple[str, ...]]:
     """Write the certificates of the authority and of each node; return the paths."""

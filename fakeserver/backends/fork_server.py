@@ -20,18 +20,18 @@ from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Any, BinaryIO
 
-from fakeserver.backends.interpreter import interpreter, node_environment
+from fakeserver.backends.interpreter import build_node_environment, find_interpreter
 from fakeserver.backends.parent_death import module_search_path
 
-BOOT = (
+BOOTSTRAP_CODE = (
     "import sys; sys.path[:] = {path!r}; from fakeserver.backends.fork_server_main import main;"
     " main({owner})"
 )
-ANSWER_LIMIT_S = 20.0  # the first reply comes after all imports
-KILLED = -9  # the exit code of a node that ended with its fork server
+RESPONSE_TIMEOUT_S = 20.0  # the first reply comes after all imports
+KILLED_EXIT_CODE = -9  # the exit code of a node that ended with its fork server
 
 
-class ForkServerGone(Exception):
+class ForkServerError(Exception):
     """The fork server has ended, does not reply, or cannot fork."""
 
 
@@ -40,11 +40,15 @@ class ForkServer:
 
     def __init__(self) -> None:
         """Start the fork server. Raises OSError if that fails."""
-        python = interpreter()
+        python = find_interpreter()
         self._lock = threading.Lock()
         self._control, theirs = socket.socketpair()
-        self._control.settimeout(ANSWER_LIMIT_S)
-        command = [python, "-c", BOOT.format(path=module_search_path(), owner=os.getpid())]
+        self._control.settimeout(RESPONSE_TIMEOUT_S)
+        command = [
+            python,
+            "-c",
+            BOOTSTRAP_CODE.format(path=module_search_path(), owner=os.getpid()),
+        ]
         nothing = subprocess.DEVNULL
         try:
             self._process = subprocess.Popen(
@@ -53,7 +57,7 @@ class ForkServer:
                 stdout=nothing,
                 stderr=nothing,
                 cwd="/",
-                env=node_environment(),
+                env=build_node_environment(),
                 start_new_session=True,
             )
         except OSError:
@@ -70,7 +74,7 @@ class ForkServer:
         """Whether nodes can be forked. False in a fork of this process, which is not the parent."""
         return self.close.alive and self._process.poll() is None
 
-    def spawn(self, stderr: int, listener: int) -> Forked:
+    def spawn(self, stderr: int, listener: int) -> ForkedProcess:
         """Fork a node process, which waits for its settings.
 
         Raises:
@@ -84,12 +88,14 @@ class ForkServer:
             stdout_reader, stdout = os.pipe()
             theirs.callback(os.close, stdout)
             replies = ours.enter_context(open(stdout_reader, "rb"))
-            pid = self.ask({"do": "fork"}, (stdin, stdout, stderr, listener))["pid"]
-            node = Forked(self, pid, stdin=commands, stdout=replies)
+            pid = self.request({"do": "fork"}, (stdin, stdout, stderr, listener))["pid"]
+            node = ForkedProcess(self, pid, stdin=commands, stdout=replies)
             ours.pop_all()
         return node
 
-    def ask(self, request: dict[str, object], descriptors: Sequence[int] = ()) -> dict[str, Any]:
+    def request(
+        self, request: dict[str, object], descriptors: Sequence[int] = ()
+    ) -> dict[str, Any]:
         """Send a request and return the reply. Raises ForkServerGone."""
         with self._lock:
             try:
@@ -98,11 +104,11 @@ class ForkServer:
                 # An interrupted exchange cannot be resumed: the next request would get this reply.
                 self.close()
                 if isinstance(error, OSError):
-                    raise ForkServerGone from error
+                    raise ForkServerError from error
                 raise
         result: dict[str, Any] = json.loads(answer)
         if "error" in result:
-            raise ForkServerGone(result["error"])
+            raise ForkServerError(result["error"])
         return result
 
     def _exchange(self, line: bytes, descriptors: Sequence[int]) -> bytes:
@@ -113,12 +119,12 @@ class ForkServer:
         while not answer.endswith(b"\n"):
             chunk = self._control.recv(4096)
             if not chunk:
-                raise ForkServerGone
+                raise ForkServerError
             answer += chunk
         return answer
 
 
-class Forked:
+class ForkedProcess:
     """A forked node process, with the methods of ``subprocess.Popen`` that are used here."""
 
     _pidfd: int
@@ -137,23 +143,25 @@ class Forked:
     def poll(self) -> int | None:
         """Return the exit code, or None while the process runs."""
         with self._lock:
-            if self.returncode is None and self._has_ended(0):
+            if self.returncode is None and self._wait_for_exit(0):
                 try:
-                    self.returncode = int(self._server.ask({"do": "reap", "pid": self.pid})["code"])
-                except ForkServerGone:
-                    self.returncode = KILLED
+                    self.returncode = int(
+                        self._server.request({"do": "reap", "pid": self.pid})["code"]
+                    )
+                except ForkServerError:
+                    self.returncode = KILLED_EXIT_CODE
             return self.returncode
 
     def wait(self, timeout: float) -> int:
         """Wait up to ``timeout`` seconds for the exit. Raises subprocess.TimeoutExpired."""
         if self.returncode is None:
-            self._has_ended(timeout)
+            self._wait_for_exit(timeout)
         code = self.poll()
         if code is None:
             raise subprocess.TimeoutExpired("a node", timeout)
         return code
 
-    def _has_ended(self, limit_s: float) -> bool:
+    def _wait_for_exit(self, limit_s: float) -> bool:
         if sys.platform == "linux":
             end = select.poll()  # one for each call, because several threads may wait
             end.register(self._pidfd, select.POLLIN)
@@ -169,22 +177,22 @@ class Forked:
 
     def kill(self) -> None:
         """Send SIGKILL."""
-        self.send_signal(-KILLED)
+        self.send_signal(-KILLED_EXIT_CODE)
 
-    def has_changed(self, flag: int) -> bool:
+    def poll_state_change(self, flag: int) -> bool:
         """Whether the process has stopped (WSTOPPED), continued (WCONTINUED) or ended."""
         try:
             return self.returncode is not None or bool(
-                self._server.ask({"do": "changed", "pid": self.pid, "flag": flag})["changed"]
+                self._server.request({"do": "changed", "pid": self.pid, "flag": flag})["changed"]
             )
-        except ForkServerGone:
+        except ForkServerError:
             return True
 
 
 def shared_fork_server() -> ForkServer | None:
     """Return the fork server of this process, or None if it cannot have one."""
     if sys.platform == "linux" and _has_pidfd():
-        with _lock(os.getpid()), suppress(OSError):
+        with _get_process_lock(os.getpid()), suppress(OSError):
             if not _start_fork_server(os.geteuid()).is_alive:
                 _start_fork_server.cache_clear()
             return _start_fork_server(os.geteuid())
@@ -198,7 +206,7 @@ def _start_fork_server(_user: int) -> ForkServer:
 
 
 @cache
-def _lock(_pid: int) -> threading.Lock:
+def _get_process_lock(_pid: int) -> threading.Lock:
     return threading.Lock()
 
 

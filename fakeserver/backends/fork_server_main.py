@@ -18,7 +18,7 @@ import sys
 import traceback
 from typing import Any, NoReturn
 
-from fakeserver.backends.parent_death import has_changed
+from fakeserver.backends.parent_death import poll_state_change
 
 # Import what a node needs before the first fork.
 from fakeserver.runtime import serve  # noqa: F401
@@ -26,7 +26,7 @@ from fakeserver.runtime.main import STDIN, run_child
 from fakeserver.runtime.parent_link import load_prctl
 
 CHUNK_BYTES = 65536
-DESCRIPTORS = 4  # for each fork: stdin, stdout, stderr, listening socket
+DESCRIPTORS_PER_FORK = 4  # for each fork: stdin, stdout, stderr, listening socket
 
 if sys.platform == "linux":
 
@@ -69,7 +69,7 @@ if sys.platform == "linux":
             readable, _, _ = select.select([control.fileno(), owner], [], [])
             if owner in readable:
                 return None
-            chunk, more, _, _ = socket.recv_fds(control, CHUNK_BYTES, DESCRIPTORS)
+            chunk, more, _, _ = socket.recv_fds(control, CHUNK_BYTES, DESCRIPTORS_PER_FORK)
             if not chunk:
                 return None
             line += chunk
@@ -114,4 +114,4 @@ if sys.platform == "linux":
         """
         if message["do"] == "reap":
             return {"code": os.waitstatus_to_exitcode(os.waitpid(message["pid"], 0)[1])}
-        return {"changed": has_changed(message["pid"], message["flag"])}
+        return {"changed": poll_state_change(message["pid"], message["flag"])}

@@ -14,17 +14,17 @@ from importlib.util import find_spec
 
 from fakeserver.model.errors import FakeTriadError
 
-NODE_MARK = "FAKESERVER_NODE_PROCESS"
+NODE_PROCESS_VARIABLE = "FAKESERVER_NODE_PROCESS"
 """Set in the environment of every process that is started for a node. Such a process starts no
 nodes. This prevents endless recursion in a program whose executable is named ``python``."""
 
 # Also pythonw.exe and python3.14t, but not another word: an application may be called Pythonista.
-_PYTHON = re.compile(r"(python|pypy|graalpy)[a-z]?(?![a-z])", re.IGNORECASE).match
+_is_python_name = re.compile(r"(python|pypy|graalpy)[a-z]?(?![a-z])", re.IGNORECASE).match
 
-ADVICE = "FakeTriad(in_process=True) needs no other process and works here."
+IN_PROCESS_ADVICE = "FakeTriad(in_process=True) needs no other process and works here."
 
 
-def interpreter() -> str:
+def find_interpreter() -> str:
     """Return the path of the Python that runs this program.
 
     Raises:
@@ -34,13 +34,13 @@ def interpreter() -> str:
     # PyInstaller and cx_Freeze set sys.frozen. Nuitka sets only __compiled__.
     if getattr(sys, "frozen", False) or hasattr(sys.modules.get("__main__"), "__compiled__"):
         why = "this program is frozen, and has no Python interpreter"
-    elif NODE_MARK in os.environ:
+    elif NODE_PROCESS_VARIABLE in os.environ:
         why = "this program was itself started as a node process"
-    elif not _PYTHON(name):
+    elif not _is_python_name(name):
         why = f"this program embeds Python: its executable {name!r} is not a Python interpreter"
     else:
         return sys.executable
-    raise FakeTriadError(f"Cannot start node processes: {why}.", advice=ADVICE)
+    raise FakeTriadError(f"Cannot start node processes: {why}.", advice=IN_PROCESS_ADVICE)
 
 
 def require_packages() -> None:
@@ -50,6 +50,6 @@ def require_packages() -> None:
         raise FakeTriadError(message, advice="pip install h11")
 
 
-def node_environment() -> Mapping[str, str]:
+def build_node_environment() -> Mapping[str, str]:
     """Return the environment for a process that is started for a node."""
-    return {**os.environ, NODE_MARK: str(os.getpid())}
+    return {**os.environ, NODE_PROCESS_VARIABLE: str(os.getpid())}

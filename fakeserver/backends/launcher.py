@@ -15,25 +15,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from fakeserver.backends.credentials import new_credentials
+from fakeserver.backends.credentials import generate_credentials
 from fakeserver.backends.fork_server import shared_fork_server
 from fakeserver.backends.in_process_node import InProcessNode
-from fakeserver.backends.interpreter import interpreter, require_packages
-from fakeserver.backends.parent_death import NEEDS_REAPER, Reaper, SpawnerThread
+from fakeserver.backends.interpreter import find_interpreter, require_packages
+from fakeserver.backends.parent_death import NEEDS_REAPER, OrphanReaper, SpawnerThread
 from fakeserver.backends.subprocess_node import SubprocessNode
 from fakeserver.backends.triad_config import TriadConfig
-from fakeserver.http.ports import Port
-from fakeserver.model.config import Settings
+from fakeserver.http.ports import ReservedPort
+from fakeserver.model.config import NodeSettings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.storage import cluster_of, open_storage
+from fakeserver.runtime.storage import open_storage, read_cluster_id
 from palserver.model.roles import ROLES
 
-AnyNode = SubprocessNode | InProcessNode
+NodeBackend = SubprocessNode | InProcessNode
 
 QUORUM = 2
 # Below the timeout of a command. A failover at the default heartbeat takes 0.4 s.
-SETTLE_LIMIT_S = 8.0
+SETTLE_TIMEOUT_S = 8.0
 
 
 class TriadLauncher:
@@ -55,19 +55,21 @@ class TriadLauncher:
         require_packages()
         self._owner_pid = os.getpid()
         with ExitStack() as stack:
-            self.folder = _folder(state_dir, stack)
-            ports = [stack.enter_context(closing(Port(*address))) for address in config.addresses]
+            self.state_dir = _prepare_state_dir(state_dir, stack)
+            ports = [
+                stack.enter_context(closing(ReservedPort(*address))) for address in config.addresses
+            ]
             make = (_in_process_factory if in_process else _subprocess_factory)(stack)
-            found = (cluster_of(self.folder / role) for role in ROLES)
+            found = (read_cluster_id(self.state_dir / role) for role in ROLES)
             common = {
                 "triad": tuple(port.address for port in ports),
                 "cluster": next((each for each in found if each), None) or uuid.uuid4().hex,
                 "is_persistent": state_dir is not None,
             }
             hosts = [port.address[0] for port in ports]
-            files = [own.get("license_file") for own in config.of_role.values()]
-            self.credentials = new_credentials(
-                self.folder,
+            files = [own.get("license_file") for own in config.role_settings.values()]
+            self.credentials = generate_credentials(
+                self.state_dir,
                 hosts,
                 features=config.features,
                 is_signed=signed,
@@ -75,10 +77,12 @@ class TriadLauncher:
                 access_key=access_key,
                 license_files={str(path) for path in files if path},
             )
-            self.processes: list[AnyNode] = []
+            self.processes: list[NodeBackend] = []
             for role, port, own in zip(ROLES, ports, self.credentials.nodes, strict=True):
-                folder = str(self.folder / role)
-                settings = config.settings(role=role, folder=folder, credentials=own, **common)
+                folder = str(self.state_dir / role)
+                settings = config.build_node_settings(
+                    role=role, folder=folder, credentials=own, **common
+                )
                 self.processes.append(make(settings, port))
             stack.callback(self._kill_all)
             self._stack = stack.pop_all()
@@ -110,11 +114,13 @@ class TriadLauncher:
         up = [process for process in self.processes if process.is_running]
         down = [process for process in self.processes if process not in up]
         # Suspend all nodes before resetting any, or an old master could restore the old table.
-        terms = [each["term"] for each in _send_all([(process, "suspend", {}) for process in up])]
+        terms = [
+            each["term"] for each in _execute_all([(process, "suspend", {}) for process in up])
+        ]
         between_s = now_s()
-        term = max([0, *terms, *map(_term_on_disk, down)]) + 1
+        term = max([0, *terms, *map(_read_stored_term, down)]) + 1
         for process in down:
-            _write_fresh_state(process.settings, term)
+            _reset_stored_state(process.settings, term)
         primary = [process for process in up if process.settings.role == "primary"]
         # The secondary votes later, so that the primary is elected, as on a first start (T3).
         delay_s = {"secondary": self.processes[0].settings.heartbeat_s if primary else 0.0}
@@ -125,21 +131,21 @@ class TriadLauncher:
         # The primary is reset last, so that the others can answer it. Nodes inside this process
         # execute the command before they read any message.
         if primary and not primary[0].is_in_process:
-            _send_all(resets[1:])
+            _execute_all(resets[1:])
             del resets[1:]
-        settle = [(process, "settle", {"limit_s": SETTLE_LIMIT_S}) for process in up]
+        settle = [(process, "settle", {"limit_s": SETTLE_TIMEOUT_S}) for process in up]
         # These can be sent together, because each node executes its commands in order.
-        answers = _send_all([*resets, *(settle if len(up) >= QUORUM else ())])
+        answers = _execute_all([*resets, *(settle if len(up) >= QUORUM else ())])
         if not all(answer.get("settled", True) for answer in answers):
-            raise FakeTriadError(f"No master was elected within {SETTLE_LIMIT_S:g} s of a reset.")
+            raise FakeTriadError(f"No master was elected within {SETTLE_TIMEOUT_S:g} s of a reset.")
         return between_s
 
-    def wait_settled(self, limit_s: float) -> bool:
+    def wait_settled(self, timeout_s: float) -> bool:
         """Return whether each running node serves or follows within ``limit_s`` seconds."""
         up = [process for process in self.processes if process.is_running and not process.is_paused]
-        settle = [(process, "settle", {"limit_s": limit_s}) for process in up]
+        settle = [(process, "settle", {"limit_s": timeout_s}) for process in up]
         try:
-            return all(answer["settled"] for answer in _send_all(settle))
+            return all(answer["settled"] for answer in _execute_all(settle))
         except FakeTriadError:  # a node has ended or does not reply
             return False
 
@@ -155,8 +161,8 @@ class TriadLauncher:
             process.kill()
 
 
-def _send_all(
-    commands: Sequence[tuple[AnyNode, str, Mapping[str, object]]],
+def _execute_all(
+    commands: Sequence[tuple[NodeBackend, str, Mapping[str, object]]],
 ) -> list[dict[str, Any]]:
     """Send commands to several nodes at once, and wait for all replies."""
     sent = [(process, process.send(name, **arguments)) for process, name, arguments in commands]
@@ -164,13 +170,13 @@ def _send_all(
     return [process.receive(number) for process, number in reversed(sent)][::-1]
 
 
-def _term_on_disk(process: AnyNode) -> int:
+def _read_stored_term(process: NodeBackend) -> int:
     with closing(open_storage(process.settings)) as disk:
         disk.load()
         return disk.term
 
 
-def _write_fresh_state(settings: Settings, term: int) -> None:
+def _reset_stored_state(settings: NodeSettings, term: int) -> None:
     """Prepare the state of a node that is down: the term of the reset, and no leases."""
     with closing(open_storage(settings)) as disk:
         disk.load()
@@ -178,7 +184,7 @@ def _write_fresh_state(settings: Settings, term: int) -> None:
         disk.save_ballot(disk.ballot_after_reset(term))
 
 
-def _folder(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
+def _prepare_state_dir(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
     """Return a folder to keep, or a new one that is deleted with the triad."""
     if wanted is None:
         temporary = tempfile.mkdtemp(prefix="fakeserver-")
@@ -193,15 +199,15 @@ def _folder(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
     return folder
 
 
-def _subprocess_factory(stack: ExitStack) -> Callable[[Settings, Port], AnyNode]:
+def _subprocess_factory(stack: ExitStack) -> Callable[[NodeSettings, ReservedPort], NodeBackend]:
     """Return a function that creates nodes in processes of their own."""
-    interpreter()
+    find_interpreter()
     spawner = stack.enter_context(closing(SpawnerThread()))
-    reaper = stack.enter_context(closing(Reaper())) if NEEDS_REAPER else None
+    reaper = stack.enter_context(closing(OrphanReaper())) if NEEDS_REAPER else None
     return partial(SubprocessNode, spawner=spawner, reaper=reaper, fork_server=shared_fork_server)
 
 
-def _in_process_factory(stack: ExitStack) -> Callable[[Settings, Port], AnyNode]:
+def _in_process_factory(stack: ExitStack) -> Callable[[NodeSettings, ReservedPort], NodeBackend]:
     """Return a function that creates nodes inside this process."""
     from fakeserver.backends.loop_scheduler import LoopScheduler
 

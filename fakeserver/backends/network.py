@@ -7,9 +7,9 @@ import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from fakeserver.backends.credentials import VARIABLE
+from fakeserver.backends.credentials import SECRET_VARIABLE
 from fakeserver.backends.triad_config import TriadConfig
-from fakeserver.http.ports import bound, first_free
+from fakeserver.http.ports import bind_default_port, bind_socket
 from fakeserver.model.errors import FakeTriadError
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.machine import machine_ids
@@ -20,7 +20,7 @@ from palserver.model.roles import Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Host:
+class ResolvedServerHost:
     """The host of a SERVER line, as this machine sees it.
 
     Attributes:
@@ -35,38 +35,44 @@ class Host:
     port: int | None
     hostids: tuple[str, ...]
     addresses: tuple[str, ...]
-    own: str
-    names: tuple[str, ...]
+    local_address: str
+    aliases: tuple[str, ...]
 
     def __str__(self) -> str:
         return f"{self.name} ({', '.join(self.addresses) or 'unknown host'})"
 
-    def owned(self, hostids: Sequence[str]) -> tuple[str, ...]:
+    def with_address_hostid(self, hostids: Sequence[str]) -> tuple[str, ...]:
         """Return the host IDs of this machine, including one for its IP address."""
-        return (*hostids, f"INTERNET={self.own}")
+        return (*hostids, f"INTERNET={self.local_address}")
 
     def bind(self) -> socket.socket:
         """Return a socket on the port of the SERVER line (T13). Raises FakeTriadError."""
-        return first_free(self.own) if self.port is None else bound(self.own, self.port)
+        return (
+            bind_default_port(self.local_address)
+            if self.port is None
+            else bind_socket(self.local_address, self.port)
+        )
 
 
-def check_secret() -> None:
+def require_shared_secret() -> None:
     """Raise FakeTriadError if no secret was given. Each machine would create its own."""
-    if not os.environ.get(VARIABLE):
+    if not os.environ.get(SECRET_VARIABLE):
         raise FakeTriadError(
-            f"--listen needs a secret that the three servers share. Set {VARIABLE} to the same text"
+            f"--listen needs a secret that the three servers share. Set {SECRET_VARIABLE} to the same text"
             " on each of them. This prints a new one:"
             " python3 -c 'import secrets; print(secrets.token_hex(16))'. Or give each server a"
             " certificate: --tls-cert and --tls-ca."
         )
 
 
-def own_hostids(given: Sequence[str]) -> tuple[str, ...]:
+def list_local_hostids(given: Sequence[str]) -> tuple[str, ...]:
     """Return the host IDs of this machine; ``given`` replaces its Ethernet addresses."""
     return (*(given or [own.hostid for own in machine_ids()]), f"HOSTNAME={socket.gethostname()}")
 
 
-def find_host(config: TriadConfig, hostids: Sequence[str], node: str | None) -> Host:
+def find_local_host(
+    config: TriadConfig, hostids: Sequence[str], node: str | None
+) -> ResolvedServerHost:
     """Return the host of the SERVER line that is for this machine.
 
     Its address and its host ID must be those of this machine, and its role ``node`` if given.
@@ -75,12 +81,16 @@ def find_host(config: TriadConfig, hostids: Sequence[str], node: str | None) -> 
         FakeTriadError: no line fits, or several do.
     """
     hosts = [
-        _look_up(role, host, port, tuple(config.of_role[role.value]["hostids"]))
+        _resolve_host(role, host, port, tuple(config.role_settings[role.value]["hostids"]))
         for role, (host, port) in zip(Role, config.addresses, strict=True)
     ]
-    here = [host for host in hosts if host.own]
+    here = [host for host in hosts if host.local_address]
     wanted = [host for host in here if node in {None, host.role.value}]
-    fitting = [host for host in wanted if is_hostid_of(" ".join(host.hostids), host.owned(hostids))]
+    fitting = [
+        host
+        for host in wanted
+        if is_hostid_of(" ".join(host.hostids), host.with_address_hostid(hostids))
+    ]
     if len(fitting) == 1:
         return fitting[0]
     if fitting:
@@ -104,7 +114,9 @@ def find_host(config: TriadConfig, hostids: Sequence[str], node: str | None) -> 
     )
 
 
-def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) -> Host:
+def _resolve_host(
+    role: Role, name: str, port: int | None, hostids: tuple[str, ...]
+) -> ResolvedServerHost:
     """Resolve a name, and find out whether it is this machine. Blocks."""
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
@@ -112,22 +124,22 @@ def _look_up(role: Role, name: str, port: int | None, hostids: tuple[str, ...]) 
         found = []
     addresses = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
     # Loopback last: Debian's hosts file maps the machine's name to 127.0.1.1.
-    own = next(filter(_is_own, sorted(addresses, key=is_loopback)), "")
+    own = next(filter(_is_local, sorted(addresses, key=is_loopback)), "")
     if own and own != name and is_loopback(own):
         raise FakeTriadError(
             f"{name} is {own} on this machine, which the other servers cannot reach. Give it its"
             " address on the network in the hosts file, or write that on the SERVER line."
         )
-    return Host(
+    return ResolvedServerHost(
         role=role,
         name=name,
         port=port,
         hostids=hostids,
         addresses=addresses,
-        own=own,
-        names=(*addresses, *(canonical for _, _, _, canonical, _ in found if canonical)),
+        local_address=own,
+        aliases=(*addresses, *(canonical for _, _, _, canonical, _ in found if canonical)),
     )
 
 
-def _is_own(address: str) -> bool:
+def _is_local(address: str) -> bool:
     return is_loopback(address) or is_local_address(address)

@@ -39,10 +39,10 @@ At the end of stdin it kills the processes that remain.
 
 NEEDS_REAPER = os.name == "posix" and sys.platform != "linux"
 
-EXIT_S = 5.0  # reaper and spawner thread have nothing left to do at that point
+EXIT_TIMEOUT_S = 5.0  # reaper and spawner thread have nothing left to do at that point
 
 
-def has_changed(pid: int, flag: int) -> bool:
+def poll_state_change(pid: int, flag: int) -> bool:
     """Whether a child has stopped (WSTOPPED), continued (WCONTINUED) or ended. Does not reap it."""
     if sys.platform == "linux":
         if os.waitid(os.P_PID, pid, flag | os.WNOHANG | os.WNOWAIT | os.WEXITED) is None:
@@ -84,21 +84,21 @@ class SpawnerThread:
                 # Started on first use, because a fork server makes this thread unnecessary.
                 self._thread.start()
         future: Future[T] = Future()
-        self._calls.put(lambda: _settle(future, start))
+        self._calls.put(lambda: _run_into_future(future, start))
         return future.result()
 
     def close(self) -> None:
         """End the thread. On Linux, the processes that it started end with it."""
         if self._thread.ident is not None:
             self._calls.put(None)
-            self._thread.join(EXIT_S)
+            self._thread.join(EXIT_TIMEOUT_S)
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
             call()
 
 
-def _settle(future: Future[T], start: Callable[[], T]) -> None:
+def _run_into_future(future: Future[T], start: Callable[[], T]) -> None:
     try:
         future.set_result(start())
     except BaseException as error:  # noqa: BLE001
@@ -106,7 +106,7 @@ def _settle(future: Future[T], start: Callable[[], T]) -> None:
         future.set_exception(error)
 
 
-class Reaper:
+class OrphanReaper:
     """Kills the registered processes when this one ends, where the kernel does not do that."""
 
     def __init__(self) -> None:
@@ -125,7 +125,7 @@ class Reaper:
         """Kill the registered processes, and end the reaper."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        self._process.wait(timeout=EXIT_S)
+        self._process.wait(timeout=EXIT_TIMEOUT_S)
 
     def _write(self, number: int) -> None:
         assert self._process.stdin is not None

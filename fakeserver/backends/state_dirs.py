@@ -7,39 +7,47 @@ from contextlib import suppress
 from pathlib import Path
 
 from fakeserver.runtime.journal import read_entries
-from fakeserver.runtime.storage import BALLOT
+from fakeserver.runtime.storage import BALLOT_FILE
 
-SERVERS = "servers.txt"
+SERVERS_FILE = "servers.txt"
 """The ``port@host`` of the node, then those of its triad, as of its last start."""
 
 
-def find_folder(usual: Path, node: str, triad: Collection[str], license_file: str | None) -> Path:
+def find_state_dir(
+    usual: Path, node: str, triad: Collection[str], license_file: str | None
+) -> Path:
     """Return the folder that the node used last with two of these servers, or else ``usual``.
 
     ``usual`` is ``HOME/ID/ROLE``. Version 0.1 noted no servers; such a folder counts if it was used
     with ``license_file``.
     """
-    if (usual / BALLOT).exists():
+    if (usual / BALLOT_FILE).exists():
         return usual
-    ballots = sorted(usual.parents[1].glob(f"*/*/{BALLOT}"), key=lambda path: -path.stat().st_mtime)
+    ballots = sorted(
+        usual.parents[1].glob(f"*/*/{BALLOT_FILE}"), key=lambda path: -path.stat().st_mtime
+    )
     for folder in (ballot.parent for ballot in ballots):
         with suppress(OSError, ValueError, TypeError):
-            if (folder / SERVERS).exists():
-                own, *servers = (folder / SERVERS).read_text("utf-8").split()
+            if (folder / SERVERS_FILE).exists():
+                own, *servers = (folder / SERVERS_FILE).read_text("utf-8").split()
                 if own == node and len({*servers} & {*triad}) >= 2:
                     return folder
-            elif license_file and folder.name == usual.name and _license(folder) == license_file:
+            elif (
+                license_file
+                and folder.name == usual.name
+                and _read_last_license_path(folder) == license_file
+            ):
                 return folder
     return usual
 
 
-def note_servers(folder: Path, node: str, triad: Collection[str]) -> None:
-    """Write what `find_folder` reads. The node itself reports a folder that it cannot use."""
+def record_servers(folder: Path, node: str, triad: Collection[str]) -> None:
+    """Write what `find_state_dir` reads. The node itself reports a folder that it cannot use."""
     with suppress(OSError):
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / SERVERS).write_text("\n".join([node, *triad, ""]), "utf-8")
+        (folder / SERVERS_FILE).write_text("\n".join([node, *triad, ""]), "utf-8")
 
 
-def _license(folder: Path) -> object:
+def _read_last_license_path(folder: Path) -> object:
     entries = [each for each in read_entries(folder, node=folder.name) if each.name == "license"]
     return entries[-1].facts.get("file") if entries else None

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from fakeserver.backends.capacity import describe_shortage
-from fakeserver.model.config import GRANTS, Settings, check_loopback
+from fakeserver.backends.capacity import describe_memory_shortage
+from fakeserver.model.config import GRANT_MODES, NodeSettings, check_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.node_config import REPLICATED
 from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl, default_ttl_s
@@ -21,7 +21,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import Role
-from palserver.model.timing import DEFAULT_INTERVAL_S
+from palserver.model.timing import DEFAULT_HEARTBEAT_INTERVAL_S
 
 StrPath = str | os.PathLike[str]
 LicenseFiles = StrPath | Sequence[StrPath]
@@ -60,52 +60,56 @@ class TriadConfig:
 
     Attributes:
         addresses: in role order.
-        of_role: the members of ``Settings`` that differ between the nodes.
+        of_role: the members of ``NodeSettings`` that differ between the nodes.
         common: those that are equal.
     """
 
     features: Mapping[str, int]
     addresses: tuple[Address, ...]
     primary_is_master: bool
-    interval_s: float = DEFAULT_INTERVAL_S
-    of_role: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S
+    role_settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     options_file: str | None = None
     license_text: str | None = None
-    common: Mapping[str, Any] = field(default_factory=dict)
+    shared_settings: Mapping[str, Any] = field(default_factory=dict)
 
     @property
     def ttl_s(self) -> float:
         """How long a lease lasts after a renewal, in seconds."""
-        return float(self.common["ttl_s"])
+        return float(self.shared_settings["ttl_s"])
 
-    def settings(self, *, role: str, **members: Any) -> Settings:
+    def build_node_settings(self, *, role: str, **members: Any) -> NodeSettings:
         """Return the settings of a node, given the values that are known only at the start."""
-        return Settings(role=role, **self.common, **self.of_role.get(role, {}), **members)
+        return NodeSettings(
+            role=role, **self.shared_settings, **self.role_settings.get(role, {}), **members
+        )
 
 
-def plan_triad(options: TriadOptions) -> TriadConfig:
+def build_triad_config(options: TriadOptions) -> TriadConfig:
     """Check the arguments, and return the configuration of the triad.
 
     Raises:
         ValueError: an argument is out of range.
         FakeTriadError: no triad can start with the license file.
     """
-    heartbeat_s = _as_float(options.heartbeat_s)
+    heartbeat_s = _to_float_or_nan(options.heartbeat_s)
     if not heartbeat_s > 0:
         raise ValueError(f"heartbeat_s must be a number above 0, got {options.heartbeat_s!r:.60}.")
-    ttl_s = None if options.ttl_s is None else _as_float(options.ttl_s)
+    ttl_s = None if options.ttl_s is None else _to_float_or_nan(options.ttl_s)
     if ttl_s is not None and math.isnan(ttl_s):
         raise ValueError(f"ttl_s must be a number of seconds, got {options.ttl_s!r:.60}.")
-    if options.grants not in GRANTS:
-        raise ValueError(f"grants must be one of {', '.join(GRANTS)}, not {options.grants!r:.60}.")
+    if options.grants not in GRANT_MODES:
+        raise ValueError(
+            f"grants must be one of {', '.join(GRANT_MODES)}, not {options.grants!r:.60}."
+        )
     config = (
-        _by_arguments(options)
+        _config_from_arguments(options)
         if options.license_file is None
-        else _by_license(options, options.license_file)
+        else _config_from_license(options, options.license_file)
     )
     interval_s = max(config.interval_s, 1.0)  # T10: 0 counts as 1
     # The argument is for an interval of 20 s.
-    heartbeat_s *= interval_s / DEFAULT_INTERVAL_S
+    heartbeat_s *= interval_s / DEFAULT_HEARTBEAT_INTERVAL_S
     if ttl_s is not None:
         check_ttl(ttl_s, heartbeat_s, interval_s)
     options_file = config.options_file if options.options_file is None else options.options_file
@@ -120,10 +124,10 @@ def plan_triad(options: TriadOptions) -> TriadConfig:
         "software": f"fakeserver/{__version__}",
         "options_file": None if options_file is None else str(Path(options_file).absolute()),
     }
-    return replace(config, common=common)
+    return replace(config, shared_settings=common)
 
 
-def _as_float(number: Any) -> float:
+def _to_float_or_nan(number: Any) -> float:
     """Convert a finite number of any type to float. Return NaN for anything else."""
     try:
         value = math.nan if isinstance(number, bool | str | bytes) else float(number)
@@ -135,13 +139,13 @@ def _as_float(number: Any) -> float:
 # --- by arguments ---------------------------------------------------------------------------------
 
 
-def _by_arguments(options: TriadOptions) -> TriadConfig:
-    features = checked_features(options.features)
+def _config_from_arguments(options: TriadOptions) -> TriadConfig:
+    features = validate_features(options.features)
     if options.hostids is not None:
         raise ValueError("hostids are for a license_file; pass one, or omit hostids.")
     hosts = ("127.0.0.1",) * 3 if options.hosts is None else tuple(options.hosts)
     ports = (0, 0, 0) if options.ports is None else tuple(options.ports)
-    _check_three(hosts, ports)
+    _validate_addresses(hosts, ports)
     return TriadConfig(
         features=features,
         addresses=tuple(zip(hosts, ports, strict=True)),
@@ -149,7 +153,7 @@ def _by_arguments(options: TriadOptions) -> TriadConfig:
     )
 
 
-def checked_features(features: Mapping[str, int] | None) -> dict[str, int]:
+def validate_features(features: Mapping[str, int] | None) -> dict[str, int]:
     """Return the seats of each pool. Raises ValueError for an invalid number of seats."""
     # May have any type in untyped programs.
     given: Any = features or {}
@@ -160,16 +164,16 @@ def checked_features(features: Mapping[str, int] | None) -> dict[str, int]:
         )
     pools: dict[str, int] = {}
     for feature, seats in given.items():
-        number = _as_float(seats)
+        number = _to_float_or_nan(seats)
         if not number >= 1 or number != int(number):
             raise ValueError(f"features[{feature!r}] must be a number of seats, not {seats!r:.60}.")
         pools[feature] = int(number)
-    if shortage := describe_shortage(sum(pools.values())):
+    if shortage := describe_memory_shortage(sum(pools.values())):
         raise ValueError(f"features name {shortage}.")
     return pools
 
 
-def _check_three(hosts: Sequence[str], ports: Sequence[int | None]) -> None:
+def _validate_addresses(hosts: Sequence[str], ports: Sequence[int | None]) -> None:
     for host in hosts:
         check_loopback(host)
     if len(hosts) != 3 or len(ports) != 3:
@@ -179,35 +183,35 @@ def _check_three(hosts: Sequence[str], ports: Sequence[int | None]) -> None:
 # --- by license file ------------------------------------------------------------------------------
 
 
-def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfig:
+def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfig:
     """Configure the triad by the SERVER lines of its license files.
 
     The order of the first file's lines is also that of ``hosts``, ``ports`` and ``hostids``.
     """
-    from fakeserver.model.license_files import serving_order
-    from palserver.licensing.rules.pool_lines import licensed_lines
+    from fakeserver.model.license_files import resolve_server_order
+    from palserver.licensing.rules.pool_lines import build_pool_lines
 
     if options.features:
         raise ValueError("Use either features or license_file, not both.")
-    paths = _paths(license_file)
-    files = [read_triad(path) for path in paths]
+    paths = _resolve_license_paths(license_file)
+    files = [read_triad_license(path) for path in paths]
     machines = files[0].servers
-    addresses = _addresses(machines, options)
-    order, agree = serving_order(files)
+    addresses = _choose_addresses(machines, options)
+    order, agree = resolve_server_order(files)
     at = [machines.index(server) for server in order]
     hostids = options.hostids or [server.hostid for server in machines]
     if len(hostids) != 3:
         raise ValueError(f"A triad has three host IDs, not {len(hostids)}.")
-    pools = licensed_lines(files[0], strict=False)
+    pools = build_pool_lines(files[0], strict=False)
     features = {feature: sum(line.seats for line in lines) for feature, lines in pools.items()}
-    if shortage := describe_shortage(sum(features.values())):
+    if shortage := describe_memory_shortage(sum(features.values())):
         raise FakeTriadError(f"{files[0].path} licenses {shortage}.")
     return TriadConfig(
         features=features,
         addresses=tuple(addresses[index] for index in at),
         primary_is_master=files[0].primary_is_master,
         interval_s=float(files[0].heartbeat_interval_s),
-        of_role={
+        role_settings={
             role.value: {
                 "license_file": paths[index % len(paths)],
                 "hostids": tuple(hostids[index].split()),
@@ -216,48 +220,48 @@ def _by_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfi
             }
             for role, index in zip(Role, at, strict=True)
         },
-        options_file=_vendor_options_path(files[0]),
+        options_file=_find_vendor_options(files[0]),
         license_text=files[0].text,
     )
 
 
-def _paths(license_file: LicenseFiles) -> list[str]:
+def _resolve_license_paths(license_file: LicenseFiles) -> list[str]:
     given = [license_file] if isinstance(license_file, str | os.PathLike) else list(license_file)
     if len(given) not in {1, 3}:
         raise ValueError(f"license_file must be one file, or one for each node, got {len(given)}.")
     return [str(Path(path).absolute()) for path in given]
 
 
-def read_triad(path: str) -> LicenseFile:
+def read_triad_license(path: str) -> LicenseFile:
     """Read a license file with three SERVER lines.
 
     Raises:
         FakeTriadError: the SERVER lines do not define a triad (T12).
         LicenseFileError: the file cannot be read.
     """
-    from fakeserver.model.license_files import triad_objection
+    from fakeserver.model.license_files import validate_triad_license
     from palclient.licenses.file.reader import read_license_file
 
     read = read_license_file(path)
-    reason = triad_objection(read)
+    reason = validate_triad_license(read)
     if reason is not None:
         raise FakeTriadError(str(reason))
     return read
 
 
-def _addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Address]:
+def _choose_addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Address]:
     if options.is_on_network:
         return [(server.host, server.port) for server in machines]
-    hosts = _loopback_hosts(machines) if options.hosts is None else list(options.hosts)
+    hosts = _map_to_loopback(machines) if options.hosts is None else list(options.hosts)
     ports = [server.port for server in machines] if options.ports is None else list(options.ports)
-    _check_three(hosts, ports)
+    _validate_addresses(hosts, ports)
     return list(zip(hosts, ports, strict=True))
 
 
-def loopback_note(license_file: str) -> str:
+def format_loopback_notice(license_file: str) -> str:
     """Return a line that lists the hosts replaced by loopback addresses; empty for none."""
-    servers = read_triad(license_file).servers
-    played = dict(zip([server.host for server in servers], _loopback_hosts(servers), strict=True))
+    servers = read_triad_license(license_file).servers
+    played = dict(zip([server.host for server in servers], _map_to_loopback(servers), strict=True))
     moved = ", ".join(f"{host} on {at}" for host, at in played.items() if host != at)
     return moved and (
         f"Playing {moved}, for this machine only. To serve on the network, run `python -m"
@@ -265,23 +269,23 @@ def loopback_note(license_file: str) -> str:
     )
 
 
-def options_problems(options_file: str | None, license_file: str | None) -> list[str]:
+def list_file_warnings(options_file: str | None, license_file: str | None) -> list[str]:
     """Return the problems of the nodes' options file, and what they do not enforce of both."""
-    from fakeserver.model.license_files import not_enforced
+    from fakeserver.model.license_files import list_unenforced_settings
 
     try:
-        read = read_triad(license_file) if license_file else None
+        read = read_triad_license(license_file) if license_file else None
         if options_file is None and read:
-            options_file = _vendor_options_path(read)
+            options_file = _find_vendor_options(read)
         options = read_options(options_file)
     except (FakeTriadError, LicenseFileError):
         # The nodes refuse a file that cannot be read, and give the reason.
         return []
     problems = [f"{options_file}, {problem}" for problem in options.problems] if options else []
-    return problems + not_enforced(read, options)
+    return problems + list_unenforced_settings(read, options)
 
 
-def _loopback_hosts(servers: Sequence[ServerLine]) -> list[str]:
+def _map_to_loopback(servers: Sequence[ServerLine]) -> list[str]:
     """Return a loopback address for each server: its own, if that is a loopback address."""
     return [
         server.host if is_loopback(server.host) else f"127.0.0.{number}"
@@ -289,7 +293,7 @@ def _loopback_hosts(servers: Sequence[ServerLine]) -> list[str]:
     ]
 
 
-def _vendor_options_path(license_file: LicenseFile) -> str | None:
+def _find_vendor_options(license_file: LicenseFile) -> str | None:
     """Return the path of the options file in the VENDOR line, if the file exists."""
     named: Iterable[str] = (vendor.options for vendor in license_file.vendors if vendor.options)
     paths = (Path(license_file.path or "").parent / name for name in named)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from fakeserver.model.peer_messages import Heartbeat, Message
-from fakeserver.model.roles import OTHER_ROLES
+from fakeserver.model.roles import PEER_ROLES
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
@@ -16,7 +16,7 @@ RECENT_INTERVALS = 2.2
 
 
 @fast_dataclass
-class Peer:
+class PeerStatus:
     """Another node.
 
     Attributes:
@@ -27,10 +27,10 @@ class Peer:
         configuration: Its digests; empty while unknown.
     """
 
-    heard_at: float = LONG_AGO
-    answered_at: float = LONG_AGO
+    last_seen_at: float = LONG_AGO
+    last_response_at: float = LONG_AGO
     term: int | None = None
-    hears: tuple[Role, ...] = ()
+    reachable_peers: tuple[Role, ...] = ()
     configuration: str = ""
 
 
@@ -40,8 +40,8 @@ class KnownMaster:
 
     master: Role
     term: int
-    at: float
-    direct: bool
+    last_seen_at: float
+    is_direct: bool
 
 
 @fast_dataclass
@@ -55,22 +55,24 @@ class FailureDetector:
     role: Role
     heartbeat_s: float
     failover_s: float
-    peers: Mapping[Role, Peer]
-    heard_at: float = LONG_AGO
+    peers: Mapping[Role, PeerStatus]
+    last_message_at: float = LONG_AGO
     quorum_since: float = LONG_AGO
     last_master: KnownMaster | None = None
 
     # --- updates ----------------------------------------------------------------------------------
 
-    def heard(self, message: Message, now: float, *, is_reply: bool) -> FailureDetector:
+    def with_message(self, message: Message, now: float, *, is_response: bool) -> FailureDetector:
         """Note a message of a peer."""
         known = self.peers[message.sender]
         reported = message if isinstance(message, Heartbeat) else known
-        peer = Peer(
-            heard_at=now,
-            answered_at=now if is_reply else known.answered_at,
+        peer = PeerStatus(
+            last_seen_at=now,
+            last_response_at=now if is_response else known.last_response_at,
             term=message.term,
-            hears=reported.hears,
+            reachable_peers=message.hears
+            if isinstance(message, Heartbeat)
+            else known.reachable_peers,
             configuration=reported.configuration,
         )
         # Runs at every message; `replace` takes three times as long.
@@ -79,23 +81,23 @@ class FailureDetector:
             heartbeat_s=self.heartbeat_s,
             failover_s=self.failover_s,
             peers={**self.peers, message.sender: peer},
-            heard_at=now,
+            last_message_at=now,
             quorum_since=self.quorum_since if self.has_quorum(now) else now,
             last_master=self.last_master,
         )
 
-    def saw_master(self, message: Heartbeat, now: float) -> FailureDetector:
+    def with_reported_master(self, message: Heartbeat, now: float) -> FailureDetector:
         """Note which serving master a heartbeat names, or that the known master stopped serving."""
         known = self.last_master
         if message.master is not None and message.master is not self.role:
             direct = message.master is message.sender
             if (
                 known is None
-                or (message.master_term, direct) >= (known.term, known.direct)
+                or (message.master_term, direct) >= (known.term, known.is_direct)
                 or not self._is_current(known, now)
             ):
                 master, term = message.master, message.master_term
-                seen = KnownMaster(master=master, term=term, at=now, direct=direct)
+                seen = KnownMaster(master=master, term=term, last_seen_at=now, is_direct=direct)
                 return replace(self, last_master=seen)
         elif known is not None and message.sender is known.master and message.term >= known.term:
             return replace(self, last_master=None)
@@ -120,69 +122,74 @@ class FailureDetector:
         Only one that this node recently heard itself, so that stale reports do not circulate.
         """
         known = self.last_master
-        if known is None or not known.direct or now >= known.at + self._recent_s:
+        if known is None or not known.is_direct or now >= known.last_seen_at + self._recent_s:
             return None
         return known
 
     def _is_current(self, known: KnownMaster, now: float) -> bool:
-        return now < known.at + self.failover_s
+        return now < known.last_seen_at + self.failover_s
 
     # --- peers ------------------------------------------------------------------------------------
 
     def has_quorum(self, now: float) -> bool:
         """Whether another node was heard within E."""
-        return now < self.heard_at + self.failover_s
+        return now < self.last_message_at + self.failover_s
 
-    def alive(self, now: float) -> tuple[Role, ...]:
+    def live_peers(self, now: float) -> tuple[Role, ...]:
         """The nodes that were heard within E (T10)."""
         return tuple(
-            [role for role, peer in self.peers.items() if now < peer.heard_at + self.failover_s]
+            [role for role, peer in self.peers.items() if now < peer.last_seen_at + self.failover_s]
         )
 
-    def was_heard(self, role: Role) -> bool:
+    def was_ever_seen(self, role: Role) -> bool:
         """Whether this node was ever heard."""
-        return self.peers[role].heard_at != LONG_AGO
+        return self.peers[role].last_seen_at != LONG_AGO
 
-    def heard_recently(self, role: Role, now: float) -> bool:
+    def was_recently_seen(self, role: Role, now: float) -> bool:
         """Whether this node was heard in the last two intervals."""
-        return now < self.peers[role].heard_at + self._recent_s
+        return now < self.peers[role].last_seen_at + self._recent_s
 
-    def answering(self, now: float) -> tuple[Role, ...]:
+    def responsive_peers(self, now: float) -> tuple[Role, ...]:
         """The nodes that recently replied."""
         return tuple(
-            [role for role, peer in self.peers.items() if now < peer.answered_at + self._recent_s]
+            [
+                role
+                for role, peer in self.peers.items()
+                if now < peer.last_response_at + self._recent_s
+            ]
         )
 
     def is_primary_alive(self, now: float) -> bool:
         """Whether this node or the other one recently heard the primary (T8)."""
         return any(
-            self.heard_recently(role, now) and (role is Role.PRIMARY or Role.PRIMARY in peer.hears)
+            self.was_recently_seen(role, now)
+            and (role is Role.PRIMARY or Role.PRIMARY in peer.reachable_peers)
             for role, peer in self.peers.items()
         )
 
-    def is_fresh_triad(self) -> bool:
+    def is_new_cluster(self) -> bool:
         """Whether both others are known and still in term 0 (E2)."""
         return all(peer.term == 0 for peer in self.peers.values())
 
-    def next_change_at(self, now: float) -> float:
+    def next_timeout_at(self, now: float) -> float:
         """When silence next changes this value: a peer counts as lost, or the master as unknown."""
         next_at = NEVER
         for peer in self.peers.values():
-            if now < peer.heard_at + self.failover_s < next_at:
-                next_at = peer.heard_at + self.failover_s
+            if now < peer.last_seen_at + self.failover_s < next_at:
+                next_at = peer.last_seen_at + self.failover_s
         master = self.known_master(now)
-        return next_at if master is None else min(next_at, master.at + self.failover_s)
+        return next_at if master is None else min(next_at, master.last_seen_at + self.failover_s)
 
     @property
     def _recent_s(self) -> float:
         return RECENT_INTERVALS * self.heartbeat_s
 
 
-def detector_at_start(role: Role, heartbeat_s: float, failover_s: float) -> FailureDetector:
+def create_failure_detector(role: Role, heartbeat_s: float, failover_s: float) -> FailureDetector:
     """A detector that has received no message yet."""
     return FailureDetector(
         role=role,
         heartbeat_s=heartbeat_s,
         failover_s=failover_s,
-        peers={other: Peer() for other in OTHER_ROLES[role]},
+        peers={other: PeerStatus() for other in PEER_ROLES[role]},
     )

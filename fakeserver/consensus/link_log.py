@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from fakeserver.consensus.failure_detector import FailureDetector
 from fakeserver.model.events import DebugLine, JournalLine
 from fakeserver.model.node_config import FakeNodeConfig
-from fakeserver.model.roles import OTHER_ROLES
-from palserver.model.digests import PARTS, differing_parts
+from fakeserver.model.roles import PEER_ROLES
+from palserver.model.digests import CONFIG_PARTS, differing_parts
 from palserver.model.roles import Role
 
 
-class LinkLog:
+class PeerConnectionLogger:
     """Logs all connections when the node starts serving, then each change.
 
     Also logs the nodes whose license or options files differ from the local ones.
@@ -26,16 +26,17 @@ class LinkLog:
         self._logged: dict[Role, bool | None] = {}
         self._differing: dict[Role, tuple[str, ...]] = {}
 
-    def begin(self, detector: FailureDetector, now: float) -> list[DebugLine]:
+    def on_serving(self, detector: FailureDetector, now: float) -> list[DebugLine]:
         """Log all connections, without those to a node that was never heard."""
         self._logged = {
-            other: None if detector.was_heard(other) else False for other in OTHER_ROLES[self._role]
+            other: None if detector.was_ever_seen(other) else False
+            for other in PEER_ROLES[self._role]
         }
         self._differing = {}
         line = DebugLine(text=f"CONNECTED, master is {self._hosts[self._role]}")
-        return [*self.update(detector.alive(now)), line]
+        return [*self.update(detector.live_peers(now)), line]
 
-    def compare(
+    def compare_configs(
         self, detector: FailureDetector, configuration: str
     ) -> list[DebugLine | JournalLine]:
         """Log each node whose files differ from those here, and when they no longer do."""
@@ -44,7 +45,7 @@ class LinkLog:
             parts = differing_parts(configuration, peer.configuration)
             if peer.configuration and parts != self._differing.get(other, ()):
                 self._differing[other] = parts
-                names = " and ".join([PARTS[part] for part in parts])
+                names = " and ".join([CONFIG_PARTS[part] for part in parts])
                 text = f"has {names} than" if parts else "now has the same files as"
                 here, there = self._names[self._role], self._names[other]
                 lines.append(DebugLine(text=f"{there} {text} {here}"))
@@ -56,7 +57,7 @@ class LinkLog:
         """Log the connections that changed, given the nodes that are alive."""
         changed = {
             other: other in alive
-            for other in OTHER_ROLES[self._role]
+            for other in PEER_ROLES[self._role]
             if (other in alive) is not self._logged[other]
         }
         self._logged |= changed
@@ -65,7 +66,9 @@ class LinkLog:
             for other, is_up in changed.items()
         ]
 
-    def end(self, detector: FailureDetector, now: float) -> list[DebugLine]:
+    def on_quorum_lost(self, detector: FailureDetector, now: float) -> list[DebugLine]:
         """Log that the quorum is lost."""
-        heard = [other for other in OTHER_ROLES[self._role] if detector.heard_recently(other, now)]
+        heard = [
+            other for other in PEER_ROLES[self._role] if detector.was_recently_seen(other, now)
+        ]
         return [*self.update(heard), DebugLine(text="Lost quorum")]

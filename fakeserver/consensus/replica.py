@@ -9,45 +9,51 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from fakeserver.consensus.durable_state import BARRIER_OP, DurableState
-from fakeserver.consensus.failure_detector import detector_at_start
-from fakeserver.consensus.handover import Handover
-from fakeserver.consensus.link_log import LinkLog
-from fakeserver.consensus.replication import Replication
-from fakeserver.consensus.states import LEADING, NEEDS_LEASE, TRANSITIONS, ReplicaState, Transition
-from fakeserver.consensus.table_transfer import TableFetch, TableSource
-from fakeserver.consensus.vote_exchange import Voting
-from fakeserver.consensus.voting_rules import Verdict
+from fakeserver.consensus.failure_detector import create_failure_detector
+from fakeserver.consensus.handover import HandoverCoordinator
+from fakeserver.consensus.link_log import PeerConnectionLogger
+from fakeserver.consensus.replication import LogReplicator
+from fakeserver.consensus.states import (
+    LEADER_STATES,
+    LEASED_STATES,
+    TRANSITIONS,
+    ReplicaState,
+    Transition,
+)
+from fakeserver.consensus.table_transfer import SnapshotFetcher, SnapshotSender
+from fakeserver.consensus.vote_exchange import ElectionManager
+from fakeserver.consensus.voting_rules import VoteDecision
 from fakeserver.model.events import DiskImage, Halt, JournalLine, PeerSend, SaveBallot
-from fakeserver.model.lineage import Lineage, position
+from fakeserver.model.lineage import Lineage, last_version
 from fakeserver.model.node_config import FLEXNET, FakeNodeConfig
 from fakeserver.model.peer_messages import (
-    Append,
-    AppendReply,
-    Ask,
+    AppendRequest,
+    AppendResponse,
+    HandoverRequest,
+    HandoverResponse,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     Message,
-    Reply,
-    TableAsk,
-    TableReply,
-    Transfer,
-    TransferReply,
-    VoteAsk,
-    VoteReply,
+    PeerRequest,
+    PeerResponse,
+    TableChunkRequest,
+    TableChunkResponse,
+    VoteRequest,
+    VoteResponse,
 )
-from fakeserver.model.roles import OTHER_ROLES
+from fakeserver.model.roles import PEER_ROLES
 from palserver.model.digests import digest_configuration
 from palserver.model.roles import Role
-from palserver.model.seats import Record, Version
-from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
+from palserver.model.seats import Record, RecordVersion
+from palserver.model.timing import LONG_AGO, MASTER_LEASE_FRACTION, NEVER, failover_s
 
 RESEND_INTERVALS = 2.0
 """An append or a request for records that is unanswered for this many heartbeats is resent."""
 
-TRANSFERS_LIMIT = 10**6
+MAX_FETCHES_PER_RUN = 10**6
 """The range of transfer numbers for one run of a node, so that runs do not share numbers."""
 
-TERM_LEAP_LIMIT = 10**6
+MAX_TERM_JUMP = 10**6
 """How far a term may be above all that this node has seen: an election a second for eleven days."""
 
 
@@ -62,27 +68,27 @@ class Replica:
         self.state = ReplicaState.FOLLOWING
         self.failover_s = failover_s(config.heartbeat_s, config.heartbeat_interval_s)
         self.durable = DurableState(config, disk, failover_s=self.failover_s, now=now)
-        self.detector = detector_at_start(config.role, config.heartbeat_s, self.failover_s)
-        self.replication: Replication | None = None
+        self.detector = create_failure_detector(config.role, config.heartbeat_s, self.failover_s)
+        self.replication: LogReplicator | None = None
         self.is_stopping = False
         self.halt: Halt | None = None
-        self.out = self.durable.out
+        self.effects = self.durable.effects
         self.configuration = digest_configuration(config, config.options)
         self._config = config
-        self._voting = Voting(
+        self._election = ElectionManager(
             self.role, self.durable, heartbeat_s=config.heartbeat_s, failover_s=self.failover_s
         )
-        self._handover = Handover(config, self.durable, failover_s=self.failover_s)
-        self._source = TableSource(self.durable, piece_records=config.piece_records)
-        self._fetch: TableFetch | None = None
-        self._fetch_number = self.ballot.incarnation * TRANSFERS_LIMIT
-        self._heartbeat_at = self._elected_at = self._links_change_at = now
-        self._last_master_heard_at = LONG_AGO
-        self._barrier_until = self._election_at = NEVER
-        self._alive: tuple[Role, ...] = ()
+        self._handover = HandoverCoordinator(config, self.durable, failover_s=self.failover_s)
+        self._snapshot_sender = SnapshotSender(self.durable, chunk_size=config.chunk_size)
+        self._fetch: SnapshotFetcher | None = None
+        self._fetch_number = self.ballot.incarnation * MAX_FETCHES_PER_RUN
+        self._next_heartbeat_at = self._elected_at = self._next_peer_check_at = now
+        self._previous_master_seen_at = LONG_AGO
+        self._barrier_deadline = self._next_election_at = NEVER
+        self._live_peers: tuple[Role, ...] = ()
         # The cluster id of each peer whose last request came from another cluster.
-        self._foreign: dict[Role, str] = {}
-        self._link_log = LinkLog(config)
+        self._foreign_cluster_ids: dict[Role, str] = {}
+        self._connection_logger = PeerConnectionLogger(config)
 
     # --- for the node -----------------------------------------------------------------------------
 
@@ -99,87 +105,87 @@ class Replica:
         """
         if self.replication is None:
             return LONG_AGO
-        return self.replication.newest_acked_sent_at + LEASE_SHARE * self.failover_s
+        return self.replication.lease_start + MASTER_LEASE_FRACTION * self.failover_s
 
     def check_lease(self, now: float) -> None:
         """Step down if the lease or the barrier's time is over (E5).
 
         Must come first in every event: a master that was frozen must notice before it acts.
         """
-        if self.state in NEEDS_LEASE and now >= self.lease_until:
+        if self.state in LEASED_STATES and now >= self.lease_until:
             # After a longer freeze another node may be master, and only that one writes logs (T6).
             if now < self.lease_until + self._config.heartbeat_s / 2:
-                self.out += self._link_log.end(self.detector, now)
+                self.effects += self._connection_logger.on_quorum_lost(self.detector, now)
             self._step_down("no second node has acknowledged a heartbeat for too long", now)
-        elif self.state is ReplicaState.BARRIER and now >= self._barrier_until:
+        elif self.state is ReplicaState.BARRIER and now >= self._barrier_deadline:
             self._step_down("no second node took the table of the barrier", now)
 
     def write(self, records: tuple[Record, ...], now: float) -> None:
         """Write the next operation of this master: table, log, then the followers (E4)."""
         if self.replication is None:
             raise ValueError("only a leading node writes")
-        self.durable.add(records, now, up_to=self.replication.next_version)
+        self.durable.append(records, now, up_to=self.replication.next_version)
         self.replication.add(records)
 
-    def is_waiting(self, now: float) -> bool:
+    def is_in_startup_delay(self, now: float) -> bool:
         """Whether this node may not vote yet (E2)."""
         voter = self.durable.voter
-        return now < max(voter.waits_until, voter.lacking_until(history=False))
+        return now < max(voter.startup_delay_until, voter.unknown_leases_until(has_history=False))
 
     # --- messages ---------------------------------------------------------------------------------
 
-    def receive(self, ask: Ask, now: float) -> Reply:
+    def handle_request(self, ask: PeerRequest, now: float) -> PeerResponse:
         """Answer a request of another node."""
         if self._is_foreign(ask):
-            self._note_foreign(ask)
-            return self._respond(ask, accepted=False)
-        self._foreign.pop(ask.sender, None)
-        if self._is_term_impossible(ask):
-            return self._respond(ask, accepted=False)
-        self._note_sender(ask, now, is_reply=False)
+            self._on_foreign_request(ask)
+            return self._build_response(ask, accepted=False)
+        self._foreign_cluster_ids.pop(ask.sender, None)
+        if self._has_implausible_term(ask):
+            return self._build_response(ask, accepted=False)
+        self._record_message(ask, now, is_reply=False)
         match ask:
             case Heartbeat():
                 return self._on_heartbeat(ask, now)
-            case Append():
+            case AppendRequest():
                 return self._on_append(ask, now)
-            case VoteAsk():
-                return self._on_vote_ask(ask, now)
-            case TableAsk():
-                return self._on_table_ask(ask, now)
-            case Transfer():
+            case VoteRequest():
+                return self._on_vote_request(ask, now)
+            case TableChunkRequest():
+                return self._on_table_request(ask, now)
+            case HandoverRequest():
                 return self._on_transfer(ask, now)
 
-    def answered(self, reply: Reply, now: float) -> None:
+    def handle_response(self, reply: PeerResponse, now: float) -> None:
         """Handle another node's reply, which may be late or repeated."""
-        if self._is_foreign(reply) or self._is_term_impossible(reply):
+        if self._is_foreign(reply) or self._has_implausible_term(reply):
             return
-        self._note_sender(reply, now, is_reply=True)
+        self._record_message(reply, now, is_reply=True)
         match reply:
             # Each term numbers its operations from 1. A reply of an older one confirms nothing.
-            case HeartbeatReply() if self.replication and reply.term == self.ballot.term:
-                self.replication.heartbeat_answered(reply)
-            case AppendReply() if self.replication and reply.term == self.ballot.term:
-                self.replication.append_answered(reply)
-            case VoteReply() if self.state is ReplicaState.FOLLOWING and not self.is_stopping:
-                votes = self._voting.count(reply, now)
+            case HeartbeatResponse() if self.replication and reply.term == self.ballot.term:
+                self.replication.on_heartbeat_response(reply)
+            case AppendResponse() if self.replication and reply.term == self.ballot.term:
+                self.replication.on_append_response(reply)
+            case VoteResponse() if self.state is ReplicaState.FOLLOWING and not self.is_stopping:
+                votes = self._election.count_vote(reply, now)
                 if votes:
-                    self._lead(reply.asked_term, votes, how="vote", now=now)
-            case TableReply() if self._fetch and reply.term == self.ballot.term:
-                self._on_piece(self._fetch, reply, now)
-            case TransferReply():
-                if self._handover.end(reply.term) and reply.accepted:
+                    self._become_master(reply.asked_term, votes, how="vote", now=now)
+            case TableChunkResponse() if self._fetch and reply.term == self.ballot.term:
+                self._on_chunk(self._fetch, reply, now)
+            case HandoverResponse():
+                if self._handover.finish(reply.term) and reply.accepted:
                     # The successor leads: respect it even before its first heartbeat comes.
-                    self.durable.voter = self.durable.voter.heard(reply.sender, now)
-        self._end_barrier(now)
+                    self.durable.voter = self.durable.voter.with_master_seen(reply.sender, now)
+        self._start_serving_if_ready(now)
 
-    def _note_sender(self, message: Message, now: float, *, is_reply: bool) -> None:
+    def _record_message(self, message: Message, now: float, *, is_reply: bool) -> None:
         if message.term > 0:
-            self.durable.join(message.cluster)
-        self.detector = self.detector.heard(message, now, is_reply=is_reply)
-        if message.sender not in self._alive:
-            self._links_change_at = now
-        self._voting.seen_term = max(self._voting.seen_term, message.term)
-        if self.state in LEADING and message.term > self.ballot.term:
+            self.durable.adopt_cluster_id(message.cluster)
+        self.detector = self.detector.with_message(message, now, is_response=is_reply)
+        if message.sender not in self._live_peers:
+            self._next_peer_check_at = now
+        self._election.highest_seen_term = max(self._election.highest_seen_term, message.term)
+        if self.state in LEADER_STATES and message.term > self.ballot.term:
             self._step_down(f"the {message.sender.value} is in term {message.term}", now)
 
     def _is_foreign(self, message: Message) -> bool:
@@ -188,101 +194,107 @@ class Replica:
             return True
         return message.cluster != self.ballot.cluster and self.ballot.term > 0 and message.term > 0
 
-    def _note_foreign(self, ask: Ask) -> None:
+    def _on_foreign_request(self, ask: PeerRequest) -> None:
         """Halt on a message of another cluster's master, if the third node is of that cluster too.
 
         A single node may have been started with the wrong files.
         """
-        self._foreign[ask.sender] = ask.cluster
-        leads = isinstance(ask, Append) or (isinstance(ask, Heartbeat) and ask.leading)
-        is_majority = all(self._foreign.get(each) == ask.cluster for each in OTHER_ROLES[self.role])
+        self._foreign_cluster_ids[ask.sender] = ask.cluster
+        leads = isinstance(ask, AppendRequest) or (isinstance(ask, Heartbeat) and ask.leading)
+        is_majority = all(
+            self._foreign_cluster_ids.get(each) == ask.cluster for each in PEER_ROLES[self.role]
+        )
         if leads and is_majority and self.state is ReplicaState.FOLLOWING:
             self._halt(
                 f"The state here belongs to cluster {self.ballot.cluster!r}; the {ask.sender.value}"
                 f" is master of cluster {ask.cluster!r}, as the third node confirms."
             )
 
-    def _is_term_impossible(self, message: Message) -> bool:
+    def _has_implausible_term(self, message: Message) -> bool:
         """Whether a message names a term that no election can have reached since the last one.
 
         If the highest possible term were stored, no later election could succeed.
         """
         named = message.term
-        if isinstance(message, VoteAsk | VoteReply):
+        if isinstance(message, VoteRequest | VoteResponse):
             named = max(named, message.asked_term)
         elif isinstance(message, Heartbeat) and message.master is not None:
             named = max(named, message.master_term)
-        return named > max(self._voting.seen_term, self.ballot.term) + TERM_LEAP_LIMIT
+        return named > max(self._election.highest_seen_term, self.ballot.term) + MAX_TERM_JUMP
 
-    def _respond(self, ask: Ask, *, accepted: bool) -> Reply:
+    def _build_response(self, ask: PeerRequest, *, accepted: bool) -> PeerResponse:
         """Accept or refuse a request; a vote can only be refused here."""
-        header, op = self.durable.header(), self.durable.in_step.op
+        header, op = self.durable.message_header(), self.durable.last_applied.op
         match ask:
             case Heartbeat():
-                return HeartbeatReply(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
-            case Append():
-                return AppendReply(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
-            case TableAsk():
-                return self._source.refuse(ask)
-            case Transfer():
+                return HeartbeatResponse(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
+            case AppendRequest():
+                return AppendResponse(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
+            case TableChunkRequest():
+                return self._snapshot_sender.reject(ask)
+            case HandoverRequest():
                 # The offered term is known from now on, even if it was refused.
                 header["term"] = max(self.ballot.term, ask.term)
-                return TransferReply(**header, accepted=accepted)
-            case VoteAsk():
-                return self._voting.reply(ask, Verdict(granted=False), history=False)
+                return HandoverResponse(**header, accepted=accepted)
+            case VoteRequest():
+                return self._election.build_response(
+                    ask, VoteDecision(granted=False), has_history=False
+                )
 
     # --- following --------------------------------------------------------------------------------
 
-    def _on_heartbeat(self, ask: Heartbeat, now: float) -> Reply:
-        if self.is_stopping and self.state not in LEADING:
-            return self._respond(ask, accepted=False)
+    def _on_heartbeat(self, ask: Heartbeat, now: float) -> PeerResponse:
+        if self.is_stopping and self.state not in LEADER_STATES:
+            return self._build_response(ask, accepted=False)
         if ask.leading and ask.term >= self.ballot.term:
             self._follow(ask, now)
         if ask.master is None or ask.master_term >= self.ballot.term:
             before = self.detector.known_master(now)
-            self.detector = self.detector.saw_master(ask, now)
-            self._handover.note_master(before, self.detector.known_master(now))
+            self.detector = self.detector.with_reported_master(ask, now)
+            self._handover.on_master_update(before, self.detector.known_master(now))
         if self.state is ReplicaState.SERVING:
-            self.out += self._link_log.compare(self.detector, self.configuration)
-        is_in_step = ask.term == self.ballot.term == self.durable.in_step.term
-        return self._respond(ask, accepted=ask.leading and is_in_step)
+            self.effects += self._connection_logger.compare_configs(
+                self.detector, self.configuration
+            )
+        is_in_step = ask.term == self.ballot.term == self.durable.last_applied.term
+        return self._build_response(ask, accepted=ask.leading and is_in_step)
 
-    def _on_append(self, ask: Append, now: float) -> Reply:
+    def _on_append(self, ask: AppendRequest, now: float) -> PeerResponse:
         if ask.term < self.ballot.term or self.is_stopping:
-            return self._respond(ask, accepted=False)
+            return self._build_response(ask, accepted=False)
         self._follow(ask, now)
         durable = self.durable
-        if not durable.follows(ask.term, ask.base_op, ask.lineage):
+        if not durable.can_append(ask.term, ask.base_op, ask.lineage):
             if ask.lineage and self._fetch is None:
                 self._start_fetch(ask.sender, ask.lineage, now)
-            return self._respond(ask, accepted=False)
+            return self._build_response(ask, accepted=False)
         # Store what is new; ignore late and repeated messages.
-        has, offered = durable.in_step, Version(ask.term, ask.op)
+        has, offered = durable.last_applied, RecordVersion(ask.term, ask.op)
         if has < offered:
             new = tuple([record for record in ask.records if record.version > has])
-            durable.add(new, now, up_to=offered)
+            durable.append(new, now, up_to=offered)
             self._fetch = None
         durable.mark_complete()
-        return self._respond(ask, accepted=True)
+        return self._build_response(ask, accepted=True)
 
-    def _follow(self, ask: Heartbeat | Append, now: float) -> None:
+    def _follow(self, ask: Heartbeat | AppendRequest, now: float) -> None:
         """Follow a live master (E1)."""
         # Spend the vote of a newer term on its master, so that this node cannot help to elect a
         # second one in it.
         if ask.term > self.ballot.term:
-            self.durable.vote(ask.term, ask.sender)
+            self.durable.save_vote(ask.term, ask.sender)
             self._fetch = None
-        self.durable.voter = self.durable.voter.heard(ask.sender, now)
+        self.durable.voter = self.durable.voter.with_master_seen(ask.sender, now)
         self.detector = self.detector.without_master_before(ask.term)
-        self._voting.withdraw()
-        self._handover.end(ask.term)
+        self._election.withdraw()
+        self._handover.finish(ask.term)
 
-    def _on_vote_ask(self, ask: VoteAsk, now: float) -> Reply:
+    def _on_vote_request(self, ask: VoteRequest, now: float) -> PeerResponse:
         if self.is_stopping:
-            return self._respond(ask, accepted=False)
+            return self._build_response(ask, accepted=False)
         is_in_barrier = self.state is ReplicaState.BARRIER
-        leading_until = self._barrier_until if is_in_barrier else self.lease_until
-        reply = self._voting.vote(ask, leading_until=leading_until, now=now)
+        leading_until = self._barrier_deadline if is_in_barrier else self.lease_until
+        reply = self._election.handle_vote_request(ask, leading_until=leading_until, now=now)
         if reply.granted:
             self.detector = self.detector.without_master_before(ask.asked_term)
             self._fetch = None
@@ -295,7 +307,7 @@ class Replica:
     ) -> None:
         """Begin to fetch the table of another node; `do_due` sends the requests."""
         self._fetch_number += 1
-        self._fetch = TableFetch(
+        self._fetch = SnapshotFetcher(
             self.durable,
             source=source,
             lineage=lineage,
@@ -303,24 +315,24 @@ class Replica:
             now=now + after_s,
         )
 
-    def _on_table_ask(self, ask: TableAsk, now: float) -> Reply:
+    def _on_table_request(self, ask: TableChunkRequest, now: float) -> PeerResponse:
         if self.replication and ask.has.term == self.ballot.term:
-            self.replication.caught_up(ask.sender, ask.has.op)
+            self.replication.on_caught_up(ask.sender, ask.has.op)
         # Only after a piece has arrived there: a link that fails in one direction must not keep
         # this node in its barrier.
         if ask.start and ask.term == self.ballot.term:
             self._extend_barrier(now)
-        return self._source.reply(ask, now)
+        return self._snapshot_sender.handle_request(ask, now)
 
     def _extend_barrier(self, now: float) -> None:
         """Wait for a transfer that makes progress (E3). Another election would restart it."""
-        self._barrier_until = now + self.failover_s
+        self._barrier_deadline = now + self.failover_s
 
-    def _on_piece(self, fetch: TableFetch, reply: TableReply, now: float) -> None:
-        if not fetch.is_answered_by(reply):
+    def _on_chunk(self, fetch: SnapshotFetcher, reply: TableChunkResponse, now: float) -> None:
+        if not fetch.is_expected(reply):
             return
         is_elected = self.state is ReplicaState.BARRIER
-        if not fetch.can_take(reply):
+        if not fetch.is_usable(reply):
             # The other node was restarted. A follower waits for the master's next message.
             self._fetch = None
             if is_elected:
@@ -328,44 +340,44 @@ class Replica:
                 self._start_fetch(fetch.source, fetch.lineage, now, after_s=after_s)
             return
         self._extend_barrier(now)
-        if fetch.take(reply, now):
+        if fetch.store_chunk(reply, now):
             # Tell the other node that it is done.
-            self.out.append(fetch.ask(again_at=NEVER))
+            self.effects.append(fetch.request_next_chunk(retry_at=NEVER))
             self._fetch = None
             if is_elected:
                 self._begin_term(now)
             else:
                 self.durable.mark_complete()
 
-    def _ask_for_records(self, fetch: TableFetch, now: float) -> None:
-        if self.state is ReplicaState.FOLLOWING and now >= fetch.heard_at + self.failover_s:
+    def _continue_fetch(self, fetch: SnapshotFetcher, now: float) -> None:
+        if self.state is ReplicaState.FOLLOWING and now >= fetch.last_progress_at + self.failover_s:
             self._fetch = None
         elif now >= fetch.send_at:
             again_at = now + RESEND_INTERVALS * self._config.heartbeat_s
-            self.out.append(fetch.ask(again_at=again_at))
+            self.effects.append(fetch.request_next_chunk(retry_at=again_at))
 
     # --- leading ----------------------------------------------------------------------------------
 
-    def _lead(
-        self, term: int, votes: Sequence[VoteReply | Transfer], *, how: str, now: float
+    def _become_master(
+        self, term: int, votes: Sequence[VoteResponse | HandoverRequest], *, how: str, now: float
     ) -> None:
         """Begin the recovery barrier (E3)."""
-        self._last_master_heard_at = self.durable.voter.heard_at
+        self._previous_master_seen_at = self.durable.voter.master_seen_at
         # First this node's own vote, on disk: after a crash it must not vote for another node in
         # the term that it led.
-        self.durable.vote(term, self.role)
+        self.durable.save_vote(term, self.role)
         self._fetch = None
         self.detector = self.detector.without_master_before(term)
-        self._voting.withdraw()
-        self._handover.end(term)
-        self._elected_at, self._barrier_until = now, now + self.failover_s
+        self._election.withdraw()
+        self._handover.finish(term)
+        self._elected_at, self._barrier_deadline = now, now + self.failover_s
         self._change_state(Transition.ELECTED)
-        self.out.append(JournalLine(name="elected", facts={"term": term, "how": how}))
+        self.effects.append(JournalLine(name="elected", facts={"term": term, "how": how}))
         # Every answered grant is on two nodes. So it is in the furthest of these tables.
-        furthest = max(votes, key=lambda vote: position(vote.lineage))
+        furthest = max(votes, key=lambda vote: last_version(vote.lineage))
         if self._config.grants == FLEXNET:
             self.durable.clear(now)
-        elif position(furthest.lineage) > self.durable.in_step:
+        elif last_version(furthest.lineage) > self.durable.last_applied:
             self._start_fetch(furthest.sender, furthest.lineage, now)
             return
         self._begin_term(now)
@@ -373,15 +385,15 @@ class Replica:
     def _begin_term(self, now: float) -> None:
         """Replicate the first operation of this term: the table as it is."""
         self.durable.begin_term(self.ballot.term, now)
-        self.replication = Replication(
+        self.replication = LogReplicator(
             role=self.role,
             cluster=self.ballot.cluster,
             lineage=self.durable.lineage,
             resend_s=RESEND_INTERVALS * self._config.heartbeat_s,
-            piece_records=self._config.piece_records,
+            chunk_size=self._config.chunk_size,
         )
 
-    def _end_barrier(self, now: float) -> None:
+    def _start_serving_if_ready(self, now: float) -> None:
         """Start to serve once a second node has the table of this term (E3)."""
         if self.state is not ReplicaState.BARRIER or self.replication is None:
             return
@@ -391,24 +403,24 @@ class Replica:
             return
         self._change_state(Transition.REPLICATED)
         # A heartbeat at once: the other nodes have parked clients to send here.
-        self._heartbeat_at = now
-        last_heard_at = self._last_master_heard_at
+        self._next_heartbeat_at = now
+        last_heard_at = self._previous_master_seen_at
         facts = {
             "term": self.ballot.term,
             "silent_s": None if last_heard_at == LONG_AGO else now - last_heard_at,
             "barrier_s": now - self._elected_at,
         }
-        self.out += self._link_log.begin(self.detector, now)
-        self.out.append(JournalLine(name="serving", facts=facts))
+        self.effects += self._connection_logger.on_serving(self.detector, now)
+        self.effects.append(JournalLine(name="serving", facts=facts))
 
     def _step_down(self, reason: str, now: float) -> None:
         # Without replication nothing more is confirmed: the node refuses the requests that wait for
         # an acknowledgement (G4).
         self.replication = self._fetch = None
         self._change_state(Transition.DEPOSED)
-        self._voting.postpone_until(now)
+        self._election.postpone_until(now)
         facts = {"term": self.ballot.term, "reason": reason}
-        self.out.append(JournalLine(name="deposed", facts=facts))
+        self.effects.append(JournalLine(name="deposed", facts=facts))
 
     # --- handing over (E6) ------------------------------------------------------------------------
 
@@ -423,19 +435,21 @@ class Replica:
         replication = self.replication
         if self.state is not ReplicaState.SERVING or replication is None:
             return
-        if self._handover.start_if_due(
+        if self._handover.start_drain_if_due(
             replication, self.detector, now, is_stopping=self.is_stopping
         ):
             self._change_state(Transition.DRAIN)
 
-    def finish_drain(self, now: float, *, unanswered: int) -> bool:
+    def finish_drain(self, now: float, *, pending_responses: int) -> bool:
         """End draining if it is time, with or without a handover. Return whether it has ended."""
         if self.state is not ReplicaState.DRAINING or self.replication is None:
             return False
-        outcome = self._handover.end_draining(self.replication, now, unanswered=unanswered)
+        outcome = self._handover.check_drain(
+            self.replication, now, pending_responses=pending_responses
+        )
         if outcome is Transition.HANDED_OVER:
             self._hand_over(now)
-        elif outcome is Transition.KEPT:
+        elif outcome is Transition.HANDOVER_ABORTED:
             self._change_state(outcome)
             if self.is_stopping:
                 self._step_down("stopped", now)
@@ -445,81 +459,81 @@ class Replica:
         # Stop serving before the successor hears anything: from then on it may lead at any moment.
         self.replication = None
         self._change_state(Transition.HANDED_OVER)
-        self._handover.transfer(self._voting.seen_term, now)
+        self._handover.transfer_leadership(self._election.highest_seen_term, now)
 
-    def _on_transfer(self, ask: Transfer, now: float) -> Reply:
+    def _on_transfer(self, ask: HandoverRequest, now: float) -> PeerResponse:
         """Lead the offered term: the sender's vote and this node's own are two of three."""
-        leads = self.state in LEADING and self.ballot.term == ask.term
+        leads = self.state in LEADER_STATES and self.ballot.term == ask.term
         is_free = self.state is ReplicaState.FOLLOWING and not self.is_stopping
-        if is_free and self._handover.may_accept(ask, now):
-            self._lead(ask.term, [ask], how="transfer", now=now)
+        if is_free and self._handover.can_accept(ask, now):
+            self._become_master(ask.term, [ask], how="transfer", now=now)
             leads = True
-        return self._respond(ask, accepted=leads)
+        return self._build_response(ask, accepted=leads)
 
     # --- time -------------------------------------------------------------------------------------
 
-    def do_due(self, now: float) -> None:
+    def run_timers(self, now: float) -> None:
         """Do everything that is due."""
-        if now >= self._links_change_at:
-            self._log_links(now)
-        if now >= self._heartbeat_at:
+        if now >= self._next_peer_check_at:
+            self._update_live_peers(now)
+        if now >= self._next_heartbeat_at:
             self._send_heartbeats(now)
         if self._handover.pending:
             self._handover.send_if_due(now)
         if self._fetch:
-            self._ask_for_records(self._fetch, now)
-        self._election_at = NEVER
+            self._continue_fetch(self._fetch, now)
+        self._next_election_at = NEVER
         # While a transfer is pending the node neither halts nor asks for votes: its successor may
         # not have heard yet that it leads.
         if self.state is ReplicaState.FOLLOWING and not self._handover.pending:
             if self.is_stopping:
                 self._halt("")
             else:
-                self._election_at = self._voting.start_election_if_due(self.detector, now)
+                self._next_election_at = self._election.start_election_if_due(self.detector, now)
         self._drain_if_due(now)
 
     @property
     def wake_at(self) -> float:
         """When `do_due` next has something to do."""
-        soonest = min(self._heartbeat_at, self._links_change_at, self._election_at)
+        soonest = min(self._next_heartbeat_at, self._next_peer_check_at, self._next_election_at)
         if pending := self._handover.pending:
-            soonest = min(soonest, pending.send_at, pending.until)
+            soonest = min(soonest, pending.send_at, pending.deadline)
         if self._fetch:
             soonest = min(soonest, self._fetch.send_at)
-        if self.state in NEEDS_LEASE:
+        if self.state in LEASED_STATES:
             soonest = min(soonest, self.lease_until)
         if self.state is ReplicaState.BARRIER:
-            soonest = min(soonest, self._barrier_until)
+            soonest = min(soonest, self._barrier_deadline)
         if self.state is ReplicaState.DRAINING:
-            soonest = min(soonest, self._handover.drain_until)
+            soonest = min(soonest, self._handover.drain_deadline)
         return soonest
 
     def _send_heartbeats(self, now: float) -> None:
-        self._heartbeat_at = now + self._config.heartbeat_s
-        self._source.drop_unused(before=now - self.failover_s)
+        self._next_heartbeat_at = now + self._config.heartbeat_s
+        self._snapshot_sender.drop_unused(before=now - self.failover_s)
         # What was heard since the last heartbeat only delays the next change.
-        self._links_change_at = self.detector.next_change_at(now)
+        self._next_peer_check_at = self.detector.next_timeout_at(now)
         known = self.detector.master_to_report(now)
         master, master_term = (known.master, known.term) if known else (None, 0)
         if self.state is ReplicaState.SERVING:
             master, master_term = self.role, self.ballot.term
         message = Heartbeat(
-            **self.durable.header(),
+            **self.durable.message_header(),
             sent_at=now,
-            leading=self.state in LEADING,
+            leading=self.state in LEADER_STATES,
             master=master,
             master_term=master_term,
-            hears=self.detector.answering(now),
+            hears=self.detector.responsive_peers(now),
             configuration=self.configuration,
         )
-        self.out += [PeerSend(to=other, message=message) for other in OTHER_ROLES[self.role]]
+        self.effects += [PeerSend(to=other, message=message) for other in PEER_ROLES[self.role]]
 
-    def _log_links(self, now: float) -> None:
+    def _update_live_peers(self, now: float) -> None:
         """Note which nodes are alive; a master logs the changes (T14), and only a master (T6)."""
-        self._links_change_at = self.detector.next_change_at(now)
-        self._alive = self.detector.alive(now)
-        if self.state in NEEDS_LEASE:
-            self.out += self._link_log.update(self._alive)
+        self._next_peer_check_at = self.detector.next_timeout_at(now)
+        self._live_peers = self.detector.live_peers(now)
+        if self.state in LEASED_STATES:
+            self.effects += self._connection_logger.update(self._live_peers)
 
     # --- changes of state -------------------------------------------------------------------------
 

@@ -26,7 +26,7 @@ class Transition(Enum):
     REPLICATED = "a second node has the barrier's table"
     DEPOSED = "a higher term was seen, or the lease ran out"
     DRAIN = "a better node is ready to lead, or this one is to stop"
-    KEPT = "the handover failed"
+    HANDOVER_ABORTED = "the handover failed"
     HANDED_OVER = "the vote for the successor is saved"
     HALT = "an orderly stop is done, or this node belongs to another triad"
 
@@ -37,15 +37,15 @@ TRANSITIONS: Mapping[tuple[ReplicaState, Transition], ReplicaState] = {
     (ReplicaState.BARRIER, Transition.DEPOSED): ReplicaState.FOLLOWING,
     (ReplicaState.SERVING, Transition.DEPOSED): ReplicaState.FOLLOWING,
     (ReplicaState.SERVING, Transition.DRAIN): ReplicaState.DRAINING,
-    (ReplicaState.DRAINING, Transition.KEPT): ReplicaState.SERVING,
+    (ReplicaState.DRAINING, Transition.HANDOVER_ABORTED): ReplicaState.SERVING,
     (ReplicaState.DRAINING, Transition.DEPOSED): ReplicaState.FOLLOWING,
     (ReplicaState.DRAINING, Transition.HANDED_OVER): ReplicaState.FOLLOWING,
     (ReplicaState.FOLLOWING, Transition.HALT): ReplicaState.HALTED,
 }
 """All transitions. Any other is a defect and raises KeyError."""
 
-LEADING = (ReplicaState.BARRIER, ReplicaState.SERVING, ReplicaState.DRAINING)
+LEADER_STATES = (ReplicaState.BARRIER, ReplicaState.SERVING, ReplicaState.DRAINING)
 """The states of the node that has won the current term."""
 
-NEEDS_LEASE = (ReplicaState.SERVING, ReplicaState.DRAINING)
+LEASED_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
 """The states that end with the master's lease (E5)."""

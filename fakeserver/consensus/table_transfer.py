@@ -11,17 +11,17 @@ from dataclasses import dataclass, replace
 
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.model.events import PeerSend
-from fakeserver.model.lineage import Lineage, agreement, position
-from fakeserver.model.peer_messages import TableAsk, TableReply
+from fakeserver.model.lineage import Lineage, last_common_version, last_version
+from fakeserver.model.peer_messages import TableChunkRequest, TableChunkResponse
 from palserver.model.roles import Role
-from palserver.model.seats import FRESH, Record, Table, Version
+from palserver.model.seats import INITIAL_VERSION, Record, RecordVersion, SeatTable
 
-NEWER_LIMIT = 1_000
+MAX_DIVERGED_RECORDS = 1_000
 """The most local records in one request. A node with more to drop fetches the whole table."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
+class TableSnapshot:
     """What another node lacks, as of its first request, last used at ``used_at``."""
 
     number: int
@@ -30,27 +30,27 @@ class Snapshot:
     used_at: float
 
 
-class TableSource:
+class SnapshotSender:
     """Answers the requests of the other nodes. Each gets all pieces from one snapshot."""
 
-    def __init__(self, durable: DurableState, *, piece_records: int) -> None:
+    def __init__(self, durable: DurableState, *, chunk_size: int) -> None:
         self._durable = durable
-        self._piece_records = piece_records
-        self._snapshots: dict[Role, Snapshot] = {}
+        self._piece_records = chunk_size
+        self._snapshots: dict[Role, TableSnapshot] = {}
 
-    def reply(self, ask: TableAsk, now: float) -> TableReply:
+    def handle_request(self, ask: TableChunkRequest, now: float) -> TableChunkResponse:
         """Return the piece that is asked for."""
         snapshot = self._snapshots.get(ask.sender)
         if ask.start == 0 and (snapshot is None or snapshot.number < ask.number):
             snapshot = self._take_snapshot(ask, now)
         if snapshot is None or snapshot.number != ask.number:
-            return self.refuse(ask)
+            return self.reject(ask)
         self._snapshots[ask.sender] = replace(snapshot, used_at=now)
         total = len(snapshot.records)
         if ask.start >= total:
             del self._snapshots[ask.sender]
-        return TableReply(
-            **self._durable.header(),
+        return TableChunkResponse(
+            **self._durable.message_header(),
             accepted=True,
             number=ask.number,
             start=ask.start,
@@ -59,10 +59,10 @@ class TableSource:
             lineage=snapshot.lineage,
         )
 
-    def refuse(self, ask: TableAsk) -> TableReply:
+    def reject(self, ask: TableChunkRequest) -> TableChunkResponse:
         """Return a reply without a piece."""
-        return TableReply(
-            **self._durable.header(),
+        return TableChunkResponse(
+            **self._durable.message_header(),
             accepted=False,
             number=ask.number,
             start=ask.start,
@@ -77,13 +77,13 @@ class TableSource:
             if snapshot.used_at < before:
                 del self._snapshots[role]
 
-    def _take_snapshot(self, ask: TableAsk, now: float) -> Snapshot | None:
+    def _take_snapshot(self, ask: TableChunkRequest, now: float) -> TableSnapshot | None:
         table, lineage = self._durable.table, self._durable.lineage
-        if ask.since != FRESH and agreement((ask.since,), lineage) != ask.since:
+        if ask.since != INITIAL_VERSION and last_common_version((ask.since,), lineage) != ask.since:
             return None
-        known = [table.known(record) for record in ask.newer]
+        known = [table.current_record(record) for record in ask.newer]
         older = [record for record in known if record and record.version <= ask.since]
-        return Snapshot(
+        return TableSnapshot(
             number=ask.number,
             records=(*older, *_records_since(table, ask.since)),
             lineage=lineage,
@@ -91,7 +91,7 @@ class TableSource:
         )
 
 
-class TableFetch:
+class SnapshotFetcher:
     """The transfer of another node's table to this one.
 
     Args:
@@ -110,60 +110,62 @@ class TableFetch:
     ) -> None:
         self.source = source
         self.lineage = lineage
-        self.send_at = self.heard_at = now
+        self.send_at = self.last_progress_at = now
         self._durable = durable
         self._number = number
         self._received = 0
-        self._since = agreement(durable.lineage, lineage)
-        self._newer = _records_since(durable.table, self._since) if self._since != FRESH else ()
-        if self._since == FRESH or len(self._newer) > NEWER_LIMIT:
-            self._since, self._newer = FRESH, ()
+        self._since = last_common_version(durable.lineage, lineage)
+        self._newer = (
+            _records_since(durable.table, self._since) if self._since != INITIAL_VERSION else ()
+        )
+        if self._since == INITIAL_VERSION or len(self._newer) > MAX_DIVERGED_RECORDS:
+            self._since, self._newer = INITIAL_VERSION, ()
         self._table = durable.table
 
-    def ask(self, *, again_at: float) -> PeerSend:
+    def request_next_chunk(self, *, retry_at: float) -> PeerSend:
         """Ask for the next piece, and once more at ``again_at`` if it does not come."""
-        self.send_at = again_at
-        message = TableAsk(
-            **self._durable.header(),
+        self.send_at = retry_at
+        message = TableChunkRequest(
+            **self._durable.message_header(),
             number=self._number,
             since=self._since,
             start=self._received,
-            has=self._durable.in_step,
+            has=self._durable.last_applied,
             newer=() if self._received else self._newer,
         )
         return PeerSend(to=self.source, message=message)
 
-    def is_answered_by(self, reply: TableReply) -> bool:
+    def is_expected(self, reply: TableChunkResponse) -> bool:
         """Whether this is the reply to the last request, and not a late or repeated one."""
         return reply.number == self._number and reply.start == self._received
 
-    def can_take(self, reply: TableReply) -> bool:
+    def is_usable(self, reply: TableChunkResponse) -> bool:
         """Whether this is a piece of a table that has everything that the other node promised."""
-        return reply.accepted and position(reply.lineage) >= position(self.lineage)
+        return reply.accepted and last_version(reply.lineage) >= last_version(self.lineage)
 
-    def take(self, piece: TableReply, now: float) -> bool:
+    def store_chunk(self, piece: TableChunkResponse, now: float) -> bool:
         """Store a piece. Return whether it was the last one: then this node has the table."""
-        self.heard_at = now
+        self.last_progress_at = now
         is_only = len(piece.records) == piece.total
         if not self._received:
             self._table = self._table_for(now, in_place=is_only and not self._newer)
         self._table.apply(piece.records, now)
-        self._durable.add_piece(piece.records, since=None if self._received else self._since)
+        self._durable.append_chunk(piece.records, since=None if self._received else self._since)
         self._received += len(piece.records)
         self.send_at = now
         if self._received < piece.total:
             return False
-        self._durable.adopt(self._table, piece.lineage)
+        self._durable.install_table(self._table, piece.lineage)
         return True
 
-    def _table_for(self, now: float, *, in_place: bool) -> Table:
+    def _table_for(self, now: float, *, in_place: bool) -> SeatTable:
         """The table to which the pieces are added."""
-        if self._since == FRESH:
-            return Table(self._durable.features, now=now)
+        if self._since == INITIAL_VERSION:
+            return SeatTable(self._durable.features, now=now)
         # A copy of 100,000 seats takes 0.1 s. Most nodes lack little, which comes in one piece.
-        return self._durable.table if in_place else self._durable.table.without(self._newer)
+        return self._durable.table if in_place else self._durable.table.copy_without(self._newer)
 
 
-def _records_since(table: Table, since: Version) -> tuple[Record, ...]:
+def _records_since(table: SeatTable, since: RecordVersion) -> tuple[Record, ...]:
     """The records that are newer than ``since``."""
     return tuple([record for record in table.records() if record.version > since])

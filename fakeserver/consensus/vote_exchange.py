@@ -7,15 +7,15 @@ from dataclasses import replace
 from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.failure_detector import FailureDetector
-from fakeserver.consensus.voting_rules import Candidacy, Verdict
+from fakeserver.consensus.voting_rules import Candidacy, VoteDecision
 from fakeserver.model.events import JournalLine, PeerSend
-from fakeserver.model.peer_messages import VoteAsk, VoteReply
-from fakeserver.model.roles import OTHER_ROLES
+from fakeserver.model.peer_messages import VoteRequest, VoteResponse
+from fakeserver.model.roles import PEER_ROLES
 from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 
 
-class Voting:
+class ElectionManager:
     """The votes that one node gives and gets. ``now`` is its clock, in seconds."""
 
     def __init__(
@@ -27,57 +27,63 @@ class Voting:
         self._failover_s = failover_s
         self._candidacy: Candidacy | None = None
         self._retry_at = LONG_AGO
-        self.seen_term = durable.ballot.term
+        self.highest_seen_term = durable.ballot.term
 
     # --- as a voter -------------------------------------------------------------------------------
 
-    def vote(self, ask: VoteAsk, *, leading_until: float, now: float) -> VoteReply:
+    def handle_vote_request(
+        self, ask: VoteRequest, *, leading_until: float, now: float
+    ) -> VoteResponse:
         """Answer a candidate. ``leading_until``: until when this node may be master itself."""
         durable = self._durable
         history = durable.has_history(ask.sender)
         if self._goes_first(ask, now):
-            verdict = Verdict(granted=False, retry_s=self._heartbeat_s)
-            return self.reply(ask, verdict, history=history)
+            verdict = VoteDecision(granted=False, retry_s=self._heartbeat_s)
+            return self.build_response(ask, verdict, has_history=history)
         verdict = voting_rules.decide_vote(
             ask,
             ballot=durable.ballot,
             voter=durable.voter,
-            history=history,
+            has_history=history,
             leading_until=leading_until,
-            failover=self._failover_s,
+            failover_s=self._failover_s,
             now=now,
         )
         if verdict.granted:
             self._candidacy = None
             # Leave the other candidate time to win and to be heard.
-            self._retry_at = now + 1.5 * voting_rules.retry_pause_s(self._role, self._heartbeat_s)
+            self._retry_at = now + 1.5 * voting_rules.election_retry_delay_s(
+                self._role, self._heartbeat_s
+            )
             # The vote is on disk before the reply leaves: a node that restarts in between must not
             # vote for somebody else in this term (E1).
-            durable.join(ask.cluster)
-            durable.give_vote(ask.asked_term, ask.sender)
+            durable.adopt_cluster_id(ask.cluster)
+            durable.grant_vote(ask.asked_term, ask.sender)
             facts = {"term": ask.asked_term, "for": ask.sender.value, "early": verdict.early}
-            durable.out.append(JournalLine(name="voted", facts=facts))
-        return self.reply(ask, verdict, history=history)
+            durable.effects.append(JournalLine(name="voted", facts=facts))
+        return self.build_response(ask, verdict, has_history=history)
 
-    def _goes_first(self, ask: VoteAsk, now: float) -> bool:
+    def _goes_first(self, ask: VoteRequest, now: float) -> bool:
         """Whether this node is the primary and a candidate, and so refuses the secondary."""
         mine = self._candidacy
         return (
             self._role is Role.PRIMARY
             and mine is not None
-            and now < mine.until
-            and mine.asked_term >= ask.asked_term
+            and now < mine.priority_until
+            and mine.term >= ask.asked_term
         )
 
-    def reply(self, ask: VoteAsk, verdict: Verdict, *, history: bool) -> VoteReply:
+    def build_response(
+        self, ask: VoteRequest, verdict: VoteDecision, *, has_history: bool
+    ) -> VoteResponse:
         """The verdict as a message. A vote tells what the candidate's table may lack (E1)."""
-        return VoteReply(
-            **self._durable.header(),
+        return VoteResponse(
+            **self._durable.message_header(),
             asked_term=ask.asked_term,
             granted=verdict.granted,
             early=verdict.early,
             retry_s=verdict.retry_s,
-            has_history=history,
+            has_history=has_history,
             lineage=self._durable.lineage if verdict.granted else (),
         )
 
@@ -95,12 +101,12 @@ class Voting:
         """The earliest time at which this node may ask for votes, given what it knows now."""
         if self._role not in voting_rules.CANDIDATES or not detector.has_quorum(now):
             return NEVER
-        is_fresh = self._durable.ballot.term == 0 and detector.is_fresh_triad()
+        is_fresh = self._durable.ballot.term == 0 and detector.is_new_cluster()
         if self._role is Role.PRIMARY and is_fresh:
             # A fresh triad need not wait (E2).
             return self._retry_at
         start = max(
-            voting_rules.election_from(self._durable.voter, failover=self._failover_s),
+            voting_rules.earliest_election_at(self._durable.voter, failover_s=self._failover_s),
             detector.quorum_since,
         )
         # The secondary waits one more heartbeat if the primary is alive, which goes first (E1).
@@ -123,47 +129,49 @@ class Voting:
     def _start_election(self, now: float) -> None:
         # Nothing is saved or promised before the first vote comes. So a failed election changes no
         # term and disturbs no master (E1).
-        pause_s = voting_rules.retry_pause_s(self._role, self._heartbeat_s)
-        asked_term = max(self._durable.ballot.term, self.seen_term) + 1
+        pause_s = voting_rules.election_retry_delay_s(self._role, self._heartbeat_s)
+        asked_term = max(self._durable.ballot.term, self.highest_seen_term) + 1
         last = self._candidacy
-        votes = last.votes if last and last.asked_term == asked_term else ()
-        self._candidacy = Candidacy(asked_term=asked_term, until=now + pause_s / 2, votes=votes)
+        votes = last.votes if last and last.term == asked_term else ()
+        self._candidacy = Candidacy(term=asked_term, priority_until=now + pause_s / 2, votes=votes)
         self._retry_at = now + pause_s
-        ask = VoteAsk(
-            **self._durable.header(),
+        ask = VoteRequest(
+            **self._durable.message_header(),
             asked_term=asked_term,
             has_history=self._durable.has_history(self._role),
         )
-        self._durable.out += [PeerSend(to=other, message=ask) for other in OTHER_ROLES[self._role]]
-        self._durable.out.append(JournalLine(name="stood", facts={"term": asked_term}))
+        self._durable.effects += [
+            PeerSend(to=other, message=ask) for other in PEER_ROLES[self._role]
+        ]
+        self._durable.effects.append(JournalLine(name="stood", facts={"term": asked_term}))
 
-    def count(self, vote: VoteReply, now: float) -> tuple[VoteReply, ...] | None:
+    def count_vote(self, vote: VoteResponse, now: float) -> tuple[VoteResponse, ...] | None:
         """Handle a reply. Return the votes that elect this node, or None if they do not."""
         mine = self._candidacy
-        if mine is None or vote.asked_term != mine.asked_term:
+        if mine is None or vote.asked_term != mine.term:
             return None
         if not vote.granted:
             self._note_retry_hint(mine, vote, now)
             return None
         durable = self._durable
         self._candidacy = mine = mine.with_vote(vote)
-        if mine.asked_term <= durable.ballot.term:
+        if mine.term <= durable.ballot.term:
             # This node's own vote of that term is spent. No term is led twice.
             return None
-        own_vote_early = now < durable.voter.waits_until
+        own_vote_early = now < durable.voter.startup_delay_until
         if not voting_rules.is_elected(mine.votes, own_vote_early=own_vote_early):
             return None
         # The candidate obeys the rules of every voter (E1): a master may have been heard, or a vote
         # may report a history that this node lacks, since it asked.
         history = durable.has_history(self._role) or any(each.has_history for each in mine.votes)
-        lacking_until = durable.voter.lacking_until(history=history)
-        if now < max(durable.voter.sticky_until(self._failover_s), lacking_until):
+        lacking_until = durable.voter.unknown_leases_until(has_history=history)
+        if now < max(durable.voter.master_alive_until(self._failover_s), lacking_until):
             self._retry_at = max(self._retry_at, lacking_until)
             return None
         self._candidacy = None
         return mine.votes
 
-    def _note_retry_hint(self, mine: Candidacy, vote: VoteReply, now: float) -> None:
+    def _note_retry_hint(self, mine: Candidacy, vote: VoteResponse, now: float) -> None:
         """Ask again when a voter reports that it may vote then; the sooner of two hints counts."""
         if vote.retry_s <= 0:
             return
@@ -174,5 +182,5 @@ class Voting:
             # Never in the same instant, or two nodes could exchange messages without end.
             wait_s = max(vote.retry_s, self._heartbeat_s / 50)
         retry_at = now + min(wait_s, self._failover_s)
-        self._retry_at = min(self._retry_at, retry_at) if mine.refused else retry_at
-        self._candidacy = replace(mine, refused=True)
+        self._retry_at = min(self._retry_at, retry_at) if mine.has_retry_hint else retry_at
+        self._candidacy = replace(mine, has_retry_hint=True)

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from fakeserver.model.events import DiskImage, SaveBallot
-from fakeserver.model.peer_messages import VoteAsk, VoteReply
+from fakeserver.model.peer_messages import VoteRequest, VoteResponse
 from palserver.model.roles import Role
-from palserver.model.timing import LONG_AGO, held_s
+from palserver.model.timing import LONG_AGO, with_drift_margin_s
 
 CANDIDATES = (Role.PRIMARY, Role.SECONDARY)
 """The tertiary is never a candidate (T2)."""
@@ -32,47 +32,55 @@ class VoterState:
         master: The master heard last, at ``heard_at``.
     """
 
-    waits_until: float
-    lacks_until: float
-    lost: bool
-    fresh: bool
+    startup_delay_until: float
+    lost_leases_expire_at: float
+    may_have_lost_records: bool
+    started_empty: bool
     master: Role | None = None
-    heard_at: float = LONG_AGO
+    master_seen_at: float = LONG_AGO
 
-    def heard(self, master: Role, now: float) -> VoterState:
+    def with_master_seen(self, master: Role, now: float) -> VoterState:
         """The state after a message of a live master. It also ends the wait after a start."""
         # Runs at every heartbeat; `replace` takes three times as long.
         return VoterState(
-            waits_until=LONG_AGO,
-            lacks_until=self.lacks_until,
-            lost=self.lost,
-            fresh=self.fresh,
+            startup_delay_until=LONG_AGO,
+            lost_leases_expire_at=self.lost_leases_expire_at,
+            may_have_lost_records=self.may_have_lost_records,
+            started_empty=self.started_empty,
             master=master,
-            heard_at=now,
+            master_seen_at=now,
         )
 
-    def up_to_date(self) -> VoterState:
+    def after_sync(self) -> VoterState:
         """The state after a master's whole table was received: nothing is lacking (E2)."""
-        return replace(self, lost=False, fresh=False, lacks_until=LONG_AGO)
+        return replace(
+            self, may_have_lost_records=False, started_empty=False, lost_leases_expire_at=LONG_AGO
+        )
 
-    def elected(self) -> VoterState:
+    def after_election(self) -> VoterState:
         """The state after this node became master."""
-        return replace(self.up_to_date(), master=None, heard_at=LONG_AGO, waits_until=LONG_AGO)
+        return replace(
+            self.after_sync(), master=None, master_seen_at=LONG_AGO, startup_delay_until=LONG_AGO
+        )
 
-    def sticky_until(self, failover: float, candidate: Role | None = None) -> float:
+    def master_alive_until(self, failover_s: float, candidate: Role | None = None) -> float:
         """Until when the node gives no vote because a master is alive (E1).
 
         A master that is itself the candidate no longer serves in its old term.
         """
-        return LONG_AGO if self.master in (None, candidate) else self.heard_at + failover
+        return LONG_AGO if self.master in (None, candidate) else self.master_seen_at + failover_s
 
-    def lacking_until(self, *, history: bool) -> float:
+    def unknown_leases_until(self, *, has_history: bool) -> float:
         """Until when leases may be in force that this node does not know (E2)."""
-        return self.lacks_until if self.lost or (self.fresh and history) else LONG_AGO
+        return (
+            self.lost_leases_expire_at
+            if self.may_have_lost_records or (self.started_empty and has_history)
+            else LONG_AGO
+        )
 
 
-def voter_state_at_start(
-    disk: DiskImage, *, failover: float, ttl_s: float, now: float
+def initial_voter_state(
+    disk: DiskImage, *, failover_s: float, ttl_s: float, now: float
 ) -> VoterState:
     """Derive the state from the disk.
 
@@ -81,10 +89,10 @@ def voter_state_at_start(
     fresh = disk.ballot is None or disk.ballot.term == 0
     flagged = disk.ballot is not None and disk.ballot.may_lack_records
     return VoterState(
-        waits_until=now + failover,
-        lacks_until=now + held_s(ttl_s),
-        lost=not fresh and (disk.may_lack_records or flagged),
-        fresh=fresh,
+        startup_delay_until=now + failover_s,
+        lost_leases_expire_at=now + with_drift_margin_s(ttl_s),
+        may_have_lost_records=not fresh and (disk.may_lack_records or flagged),
+        started_empty=fresh,
     )
 
 
@@ -97,7 +105,7 @@ def has_history(ballot: SaveBallot, table_term: int, candidate: Role) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class VoteDecision:
     """A voter's decision.
 
     Attributes:
@@ -111,15 +119,15 @@ class Verdict:
 
 
 def decide_vote(
-    ask: VoteAsk,
+    ask: VoteRequest,
     *,
     ballot: SaveBallot,
     voter: VoterState,
-    history: bool,
+    has_history: bool,
     leading_until: float,
-    failover: float,
+    failover_s: float,
     now: float,
-) -> Verdict:
+) -> VoteDecision:
     """Decide whether to vote for ``ask.sender`` in ``ask.asked_term`` (E1, E2).
 
     Args:
@@ -131,24 +139,24 @@ def decide_vote(
         failover: E.
         now: Its clock.
     """
-    if ask.sender not in CANDIDATES or not is_vote_free(ballot, ask.asked_term, ask.sender):
-        return Verdict(granted=False)
+    if ask.sender not in CANDIDATES or not can_vote_for(ballot, ask.asked_term, ask.sender):
+        return VoteDecision(granted=False)
     blocked_until = max(
         leading_until,
-        voter.sticky_until(failover, ask.sender),
-        voter.lacking_until(history=history or ask.has_history),
+        voter.master_alive_until(failover_s, ask.sender),
+        voter.unknown_leases_until(has_history=has_history or ask.has_history),
     )
     if now < blocked_until:
-        return Verdict(granted=False, retry_s=blocked_until - now)
-    if now >= voter.waits_until:
-        return Verdict(granted=True)
+        return VoteDecision(granted=False, retry_s=blocked_until - now)
+    if now >= voter.startup_delay_until:
+        return VoteDecision(granted=True)
     # The first election of a fresh triad need not wait.
     if ballot.term == 0 and ask.asked_term == 1 and ask.sender is Role.PRIMARY:
-        return Verdict(granted=True, early=True)
-    return Verdict(granted=False, retry_s=voter.waits_until - now)
+        return VoteDecision(granted=True, early=True)
+    return VoteDecision(granted=False, retry_s=voter.startup_delay_until - now)
 
 
-def is_vote_free(ballot: SaveBallot, term: int, candidate: Role) -> bool:
+def can_vote_for(ballot: SaveBallot, term: int, candidate: Role) -> bool:
     """Whether the node may vote for ``candidate``: once per term, and never in a lower one.
 
     The same candidate may get its vote again. It saves its own vote before it leads, so after a
@@ -169,18 +177,18 @@ class Candidacy:
         refused: A voter has reported when to ask again.
     """
 
-    asked_term: int
-    until: float
-    votes: tuple[VoteReply, ...] = ()
-    refused: bool = False
+    term: int
+    priority_until: float
+    votes: tuple[VoteResponse, ...] = ()
+    has_retry_hint: bool = False
 
-    def with_vote(self, vote: VoteReply) -> Candidacy:
+    def with_vote(self, vote: VoteResponse) -> Candidacy:
         """Add a vote; a repeated one counts once."""
         others = tuple(each for each in self.votes if each.sender is not vote.sender)
         return replace(self, votes=(*others, vote))
 
 
-def is_elected(votes: Iterable[VoteReply], *, own_vote_early: bool) -> bool:
+def is_elected(votes: Iterable[VoteResponse], *, own_vote_early: bool) -> bool:
     """Whether the candidate's own vote and these make it master: two of three.
 
     If its own or the other vote is early, all three are needed (E2).
@@ -189,11 +197,15 @@ def is_elected(votes: Iterable[VoteReply], *, own_vote_early: bool) -> bool:
     return len(votes) == 2 or (not own_vote_early and any(not vote.early for vote in votes))
 
 
-def election_from(voter: VoterState, *, failover: float) -> float:
+def earliest_election_at(voter: VoterState, *, failover_s: float) -> float:
     """When a candidate may ask for votes: it obeys the rules of every voter (E1, E2)."""
-    return max(voter.waits_until, voter.sticky_until(failover), voter.lacking_until(history=False))
+    return max(
+        voter.startup_delay_until,
+        voter.master_alive_until(failover_s),
+        voter.unknown_leases_until(has_history=False),
+    )
 
 
-def retry_pause_s(role: Role, heartbeat_s: float) -> float:
+def election_retry_delay_s(role: Role, heartbeat_s: float) -> float:
     """The pause after a failed election. The candidates' pauses differ, so they do not collide."""
     return heartbeat_s * (1.0 if role is Role.PRIMARY else 1.7)

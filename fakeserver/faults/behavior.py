@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import Enum
 from typing import Any, ClassVar, Protocol
 
-from fakeserver.faults.failpoints import Finder
+from fakeserver.faults.failpoints import FailpointMatcher
 from fakeserver.model.events import Answer
 from palserver.model.requests import Checkout, Request
 from palserver.model.roles import Role
@@ -136,7 +136,7 @@ class Behavior:
     is_disk_full: bool = False
     expired: str = ""
     filled: tuple[str, str] | None = None
-    failpoint: tuple[str, Finder] | None = None
+    failpoint: tuple[str, FailpointMatcher] | None = None
     signing: Signing | None = None
     tls: Tls | None = None
     ends_with_process: bool = False
@@ -157,7 +157,7 @@ class PeerFilter:
     delay: Delay | None = None
 
 
-def peer_filter(behaviors: Sequence[Behavior]) -> PeerFilter:
+def build_peer_filter(behaviors: Sequence[Behavior]) -> PeerFilter:
     """Combine the effects of a node's faults on its links."""
     isolated_from = frozenset(Role if any(each.is_isolated for each in behaviors) else ())
     return PeerFilter(

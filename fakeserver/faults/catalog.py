@@ -44,7 +44,7 @@ from palserver.model.json_fields import Reader
 
 P = ParamSpec("P")
 
-TARGETS = ("feature", "peer")
+TARGET_SETTINGS = ("feature", "peer")
 """Settings that name the target of a fault. A node can have one such fault for each target."""
 
 _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number"}
@@ -61,21 +61,21 @@ class Method(Generic[P]):
     """A method that plays a fault. Its parameters are those of the fault's class."""
 
     def __init__(self, shape: Callable[P, Fault]) -> None:
-        self._shape = shape
+        self._fault_class = shape
 
     @property
     def fault(self) -> type[Fault]:
         """The fault's class."""
-        return cast("type[Fault]", self._shape)
+        return cast("type[Fault]", self._fault_class)
 
     def __set_name__(self, _owner: type[object], name: str) -> None:
         self._name = name
 
     def __get__(self, node: AcceptsFaults, _owner: type[object]) -> Callable[P, None]:
         def play(*args: P.args, **kwargs: P.kwargs) -> None:
-            node.add(replace(self._shape(*args, **kwargs), name=self._name))
+            node.add(replace(self._fault_class(*args, **kwargs), name=self._name))
 
-        play.__name__, play.__doc__ = self._name, self._shape.__doc__
+        play.__name__, play.__doc__ = self._name, self._fault_class.__doc__
         return play
 
 
@@ -127,27 +127,27 @@ FAULTS: dict[str, type[Fault]] = {
 # --- the faults of one node -----------------------------------------------------------------------
 
 
-def key(fault: Fault) -> tuple[type[Fault], str]:
+def fault_key(fault: Fault) -> tuple[type[Fault], str]:
     """Return the key of a fault. A node has one fault for each key, the latest."""
-    targets = [str(getattr(fault, target)) for target in TARGETS if hasattr(fault, target)]
+    targets = [str(getattr(fault, target)) for target in TARGET_SETTINGS if hasattr(fault, target)]
     return type(fault), "".join(targets)
 
 
-def with_id(fault: Fault, new_id: str) -> Fault:
+def with_default_id(fault: Fault, new_id: str) -> Fault:
     """Fill in the setting ``id``, if the fault has one and it is empty."""
     return replace(fault, id=new_id) if getattr(fault, "id", None) == "" else fault
 
 
-def added(faults: Iterable[Fault], new: Fault) -> tuple[Fault, ...]:
+def with_fault(faults: Iterable[Fault], new: Fault) -> tuple[Fault, ...]:
     """Return the faults with one more."""
-    return (*(each for each in faults if key(each) != key(new)), new)
+    return (*(each for each in faults if fault_key(each) != fault_key(new)), new)
 
 
-def without(faults: Iterable[Fault], name: str, target: str = "") -> tuple[Fault, ...]:
+def without_fault(faults: Iterable[Fault], name: str, target: str = "") -> tuple[Fault, ...]:
     """Return the faults without those of this name, or only without that for ``target``."""
     shape = FAULTS.get(name)
     return tuple(
-        each for each in faults if type(each) is not shape or target not in {"", key(each)[1]}
+        each for each in faults if type(each) is not shape or target not in {"", fault_key(each)[1]}
     )
 
 
@@ -163,7 +163,7 @@ def read_fault(name: str, settings: Mapping[str, object]) -> Fault:
     shape = FAULTS.get(name)
     if shape is None:
         raise ValueError(f"There is no fault {name!r:.60}; there are {', '.join(FAULTS)}.")
-    readers = _readers(shape)
+    readers = _get_validators(shape)
     unknown = [setting for setting in settings if setting not in readers]
     if unknown:
         known = ", ".join(readers) or "nothing"
@@ -178,7 +178,7 @@ def read_fault(name: str, settings: Mapping[str, object]) -> Fault:
 
 def to_json(fault: Fault) -> dict[str, object]:
     """Return the fault's name and settings as JSON members; ``from_json`` reads them back."""
-    settings = {setting: getattr(fault, setting) for setting in _readers(type(fault))}
+    settings = {setting: getattr(fault, setting) for setting in _get_validators(type(fault))}
     return {"name": fault.name, "settings": settings}
 
 
@@ -187,17 +187,17 @@ def from_json(members: Mapping[str, Any]) -> Fault:
     return read_fault(members["name"], members["settings"])
 
 
-def describe_all() -> list[dict[str, object]]:
-    """Return each fault once, without its older names: see ``_describe``."""
+def describe_faults() -> list[dict[str, object]]:
+    """Return each fault once, without its older names: see ``_describe_fault``."""
     names: dict[type[Fault], str] = {}
     for name, shape in FAULTS.items():
         names.setdefault(shape, name)
-    return [_describe(name, shape) for shape, name in names.items()]
+    return [_describe_fault(name, shape) for shape, name in names.items()]
 
 
-def _describe(name: str, shape: type[Fault]) -> dict[str, object]:
+def _describe_fault(name: str, shape: type[Fault]) -> dict[str, object]:
     """Return a fault's name, its effect in one line, and its settings in JSON Schema terms."""
-    types, readers = get_type_hints(shape), _readers(shape)
+    types, readers = get_type_hints(shape), _get_validators(shape)
     settings: dict[str, dict[str, object]] = {}
     for each in fields(shape):
         if each.name in readers:
@@ -214,7 +214,7 @@ def _describe(name: str, shape: type[Fault]) -> dict[str, object]:
 
 
 @cache
-def _readers(shape: type[Fault]) -> Mapping[str, Reader]:
+def _get_validators(shape: type[Fault]) -> Mapping[str, Reader]:
     """Return the settings of a fault, each with its reader."""
     hints = get_type_hints(shape, include_extras=True)
     return {

@@ -9,7 +9,7 @@ from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import number
 
 # A clock that runs faster leaves a node no time between two heartbeats.
-RATE_LIMIT = 100.0
+MAX_RATE = 100.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,7 +19,7 @@ class ClockRate:
     The triad's guarantees hold only for rates from 0.98 to 1.02.
     """
 
-    rate: Annotated[float, number(0, RATE_LIMIT, includes_low=False)] = field(kw_only=False)
+    rate: Annotated[float, number(0, MAX_RATE, includes_low=False)] = field(kw_only=False)
     name: str = "clock_rate"
 
     def behavior(self) -> Behavior:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 
 from fakeserver.faults.behavior import Delay, Delivery, Ending, PortState
-from fakeserver.http.ports import bound
+from fakeserver.http.ports import bind_socket
 from fakeserver.http.server import PEER_PATH, HttpConnection, HttpServer
 
 
@@ -22,16 +22,16 @@ class FaultyTransport:
     """
 
     def __init__(self, plan: Callable[..., Delivery | None]) -> None:
-        self._plan = plan
-        self._pending: set[SlowReply] = set()
+        self._plan_delivery = plan
+        self._pending: set[DelayedResponseWriter] = set()
 
     def send(self, connection: HttpConnection, data: bytes) -> None:
         """Send the reply to the connection's request."""
         request = connection.request
         to_peer = request is not None and request.path.startswith(PEER_PATH)
-        delivery = self._plan(data, to_peer=to_peer)
+        delivery = self._plan_delivery(data, to_peer=to_peer)
         if delivery is not None:
-            SlowReply(connection, delivery, self._pending).start()
+            DelayedResponseWriter(connection, delivery, self._pending).start()
 
     def flush(self) -> None:
         """Send all pending replies at once."""
@@ -39,11 +39,11 @@ class FaultyTransport:
             reply.flush()
 
 
-class SlowReply:
+class DelayedResponseWriter:
     """Sends one reply. It is in ``pending`` while it waits for a timer."""
 
     def __init__(
-        self, connection: HttpConnection, delivery: Delivery, pending: set[SlowReply]
+        self, connection: HttpConnection, delivery: Delivery, pending: set[DelayedResponseWriter]
     ) -> None:
         self._connection = connection
         self._delivery = delivery
@@ -53,23 +53,23 @@ class SlowReply:
 
     def start(self) -> None:
         """Send the reply, after its delay."""
-        self._wait(sample_delay_s(self._delivery.delay))
+        self._send_after(sample_delay_s(self._delivery.delay))
 
     def flush(self) -> None:
         """Send the rest at once."""
         self._cancel()
         self._connection.transport.write(self._delivery.data[self._sent_bytes :])
         if self._delivery.ending is Ending.KEEP:
-            self._connection.finish()
+            self._connection.finish_response()
         elif self._delivery.ending is Ending.CLOSE:
             self._connection.transport.close()
         else:
             reset_connection(self._connection.transport)
 
-    def _wait(self, delay_s: float) -> None:
+    def _send_after(self, delay_s: float) -> None:
         if delay_s:
             self._pending.add(self)
-            self._connection.when_lost = self._cancel
+            self._connection.on_disconnect = self._cancel
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._send_next)
         else:
             self._send_next()
@@ -81,7 +81,7 @@ class SlowReply:
             return
         self._connection.transport.write(self._delivery.data[self._sent_bytes : end])
         self._sent_bytes = end
-        self._wait(self._delivery.interval_s)
+        self._send_after(self._delivery.interval_s)
 
     def _cancel(self) -> None:
         self._pending.discard(self)
@@ -95,9 +95,9 @@ class FaultyPort:
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self._state = PortState.OPEN
-        self._fillers: list[socket.socket] = []
+        self._backlog_sockets: list[socket.socket] = []
 
-    async def change(self, wanted: PortState) -> None:
+    async def set_state(self, wanted: PortState) -> None:
         """Change the port. Raises NotImplementedError for UNANSWERED if this is not Linux."""
         if wanted is self._state:
             return
@@ -109,7 +109,7 @@ class FaultyPort:
         self.close()
         self._state = wanted
         if wanted is PortState.OPEN:
-            await self._server.open(bound(*self._server.address))
+            await self._server.open(bind_socket(*self._server.address))
         elif wanted is PortState.UNANSWERED:
             await self._fill_backlog()
         else:
@@ -119,16 +119,16 @@ class FaultyPort:
     def close(self) -> None:
         """Refuse new connections."""
         self._server.close_port()
-        for each in self._fillers:
+        for each in self._backlog_sockets:
             each.close()
-        self._fillers.clear()
+        self._backlog_sockets.clear()
 
     async def _fill_backlog(self) -> None:
         """Listen with a backlog of one connection, and fill it, so that the kernel drops others."""
-        listener = bound(*self._server.address)
+        listener = bind_socket(*self._server.address)
         listener.listen(0)
         filler = socket.socket(listener.family, socket.SOCK_STREAM)
-        self._fillers += [listener, filler]
+        self._backlog_sockets += [listener, filler]
         filler.setblocking(False)
         # The backlog is full only when this connection is established.
         await asyncio.get_running_loop().sock_connect(filler, self._server.address)

@@ -26,7 +26,7 @@ from fakeserver.faults import (
 )
 
 
-class _Named(type):
+class _FaultAliasMeta(type):
     """Makes a class stand for its base class, played by the class's ``name``.
 
     So ``Slow(latency_s=1)`` equals what ``node.slow(1)`` leaves in ``node.faults``, and
@@ -42,109 +42,109 @@ class _Named(type):
         return isinstance(fault, cls.__bases__[0])
 
 
-class Blackhole(timeout.Timeout, metaclass=_Named):
+class Blackhole(timeout.Timeout, metaclass=_FaultAliasMeta):
     """The fault ``blackhole``."""
 
     name = "blackhole"
 
 
-class ClockRate(clock_rate.ClockRate, metaclass=_Named):
+class ClockRate(clock_rate.ClockRate, metaclass=_FaultAliasMeta):
     """The fault ``clock_rate``."""
 
     name = "clock_rate"
 
 
-class Cut(limit_data.LimitData, metaclass=_Named):
+class Cut(limit_data.LimitData, metaclass=_FaultAliasMeta):
     """The fault ``cut``."""
 
     name = "cut"
 
 
-class DiskFull(disk_full.DiskFull, metaclass=_Named):
+class DiskFull(disk_full.DiskFull, metaclass=_FaultAliasMeta):
     """The fault ``disk_full``."""
 
     name = "disk_full"
 
 
-class DoubleCount(double_count.DoubleCount, metaclass=_Named):
+class DoubleCount(double_count.DoubleCount, metaclass=_FaultAliasMeta):
     """The fault ``double_count``."""
 
     name = "double_count"
 
 
-class Drip(slicer.Slicer, metaclass=_Named):
+class Drip(slicer.Slicer, metaclass=_FaultAliasMeta):
     """The fault ``drip``."""
 
     name = "drip"
 
 
-class DropSyn(drop_syn.DropSyn, metaclass=_Named):
+class DropSyn(drop_syn.DropSyn, metaclass=_FaultAliasMeta):
     """The fault ``drop_syn``."""
 
     name = "drop_syn"
 
 
-class Expire(expire.Expire, metaclass=_Named):
+class Expire(expire.Expire, metaclass=_FaultAliasMeta):
     """The fault ``expire``."""
 
     name = "expire"
 
 
-class FailAt(fail_at.FailAt, metaclass=_Named):
+class FailAt(fail_at.FailAt, metaclass=_FaultAliasMeta):
     """The fault ``fail_at``."""
 
     name = "fail_at"
 
 
-class Fill(fill.Fill, metaclass=_Named):
+class Fill(fill.Fill, metaclass=_FaultAliasMeta):
     """The fault ``fill``."""
 
     name = "fill"
 
 
-class Garbage(garbage.Garbage, metaclass=_Named):
+class Garbage(garbage.Garbage, metaclass=_FaultAliasMeta):
     """The fault ``garbage``."""
 
     name = "garbage"
 
 
-class LoseReply(lose_reply.LoseReply, metaclass=_Named):
+class LoseReply(lose_reply.LoseReply, metaclass=_FaultAliasMeta):
     """The fault ``lose_reply``."""
 
     name = "lose_reply"
 
 
-class Overloaded(overloaded.Overloaded, metaclass=_Named):
+class Overloaded(overloaded.Overloaded, metaclass=_FaultAliasMeta):
     """The fault ``overloaded``."""
 
     name = "overloaded"
 
 
-class Partition(partition.Partition, metaclass=_Named):
+class Partition(partition.Partition, metaclass=_FaultAliasMeta):
     """The fault ``partition``."""
 
     name = "partition"
 
 
-class Refuse(down.Down, metaclass=_Named):
+class Refuse(down.Down, metaclass=_FaultAliasMeta):
     """The fault ``refuse``."""
 
     name = "refuse"
 
 
-class Slow(latency.Latency, metaclass=_Named):
+class Slow(latency.Latency, metaclass=_FaultAliasMeta):
     """The fault ``slow``."""
 
     name = "slow"
 
 
-class StaleMaster(stale_master.StaleMaster, metaclass=_Named):
+class StaleMaster(stale_master.StaleMaster, metaclass=_FaultAliasMeta):
     """The fault ``stale_master``."""
 
     name = "stale_master"
 
 
-class WrongVersion(wrong_version.WrongVersion, metaclass=_Named):
+class WrongVersion(wrong_version.WrongVersion, metaclass=_FaultAliasMeta):
     """The fault ``wrong_version``."""
 
     name = "wrong_version"

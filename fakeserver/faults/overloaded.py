@@ -9,8 +9,8 @@ from typing import Annotated
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag, Seconds, one_of
 from fakeserver.model.events import Answer
-from fakeserver.node.inactive import node_info
-from palserver.model.problems import problem
+from fakeserver.node.inactive import extract_node_info
+from palserver.model.problems import problem_response
 from palserver.model.requests import Request, Status
 
 
@@ -34,6 +34,6 @@ class Overloaded:
         if isinstance(request, Status):
             return None
         detail = "This node is overloaded."
-        refusal = problem("overloaded", detail, retry_after_s=self.retry_after_s)
-        body = node_info(status) | dict(refusal.body) | {"status": self.status}
+        refusal = problem_response("overloaded", detail, retry_after_s=self.retry_after_s)
+        body = extract_node_info(status) | dict(refusal.body) | {"status": self.status}
         return Answer(token=0, status=self.status, body=body)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Annotated
 
 from palserver.model import json_fields
-from palserver.model.limits import NAME_LIMIT
+from palserver.model.limits import MAX_NAME_LENGTH
 
 SECONDS_LIMIT = 3600.0  # no test waits longer
 COUNT_LIMIT = 1_000_000  # lost replies, bytes before a reset
@@ -44,4 +44,4 @@ def _read_word(value: object, setting: str, *, words: tuple[object, ...]) -> obj
 
 Seconds = Annotated[float, number(0, SECONDS_LIMIT)]
 Flag = Annotated[bool, json_fields.read_bool]
-Text = Annotated[str, partial(json_fields.read_text, minimum=1, maximum=NAME_LIMIT)]
+Text = Annotated[str, partial(json_fields.read_text, minimum=1, maximum=MAX_NAME_LENGTH)]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.model.events import Answer
-from fakeserver.node.inactive import node_info
+from fakeserver.node.inactive import extract_node_info
 from palserver.licensing.handlers.grant_response import RENEWALS_PER_TTL
 from palserver.model.requests import Checkout, Renew, Request, Return, Status
 
@@ -25,20 +25,20 @@ class StaleMaster:
 
     def behavior(self) -> Behavior:
         """Answer clients instead of the node."""
-        return Behavior(answer=stale_answer)
+        return Behavior(answer=respond_as_stale_master)
 
 
-def stale_answer(request: Request, status: Mapping[str, object]) -> Answer:
+def respond_as_stale_master(request: Request, status: Mapping[str, object]) -> Answer:
     """Return the answer of a master of the previous term; ``status`` is the true status."""
     term = status["term"]
     assert isinstance(term, int)
-    stale = node_info(status) | {"term": max(term - 1, 0)}
+    stale = extract_node_info(status) | {"term": max(term - 1, 0)}
     match request:
         case Status():
             claim = {"state": "master", "quorum": True, "master": status["role"]}
             return Answer(token=0, status=200, body={**status, **stale, **claim})
         case Checkout():
-            return Answer(token=0, status=201, body=stale | _grant(request, status))
+            return Answer(token=0, status=201, body=stale | _build_grant(request, status))
         case Renew():
             renewed = {each: {"ttl_s": TTL_S} for each in request.ids}
             return Answer(token=0, status=200, body=stale | {"results": renewed, "waited_s": 0.0})
@@ -51,7 +51,7 @@ def stale_answer(request: Request, status: Mapping[str, object]) -> Answer:
             return Answer(token=0, status=200, body=stale | {"features": []})
 
 
-def _grant(request: Checkout, status: Mapping[str, object]) -> dict[str, object]:
+def _build_grant(request: Checkout, status: Mapping[str, object]) -> dict[str, object]:
     ttl_s = request.ttl_s or TTL_S
     return {
         "id": request.id,

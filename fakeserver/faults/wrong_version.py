@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import Flag
-from palserver.wire.codec import unsupported_version
+from palserver.wire.codec import unsupported_version_error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,5 +18,5 @@ class WrongVersion:
 
     def behavior(self) -> Behavior:
         """Refuse clients; without ``clients_only`` no peer message gets through."""
-        refusal = unsupported_version("v1", supported="v2")
+        refusal = unsupported_version_error("v1", supported="v2")
         return Behavior(answer=lambda _request, _status: refusal, is_isolated=not self.clients_only)

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 
 from palclient.text.lexical import normalize_host
 from palserver.wire.codec import Headers, Refused, Reply
-from palserver.wire.guard import Guard, Signer
+from palserver.wire.guard import RequestGuard, ResponseSigner
 
 SECRET_HEADER = b"triad-secret"
-PEER_LIMIT_BYTES = 16 * 1024 * 1024
+MAX_PEER_MESSAGE_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeGuard(Guard):
+class NodeRequestGuard(RequestGuard):
     """The guard of a node that has peers.
 
     Attributes:
@@ -30,18 +30,18 @@ class NodeGuard(Guard):
     secret: str = field(default="", repr=False)
     peers: Collection[str] = ()
 
-    def check_peer(self, headers: Headers, certified: Collection[str]) -> None:
+    def check_peer(self, headers: Headers, cert_names: Collection[str]) -> None:
         """Raise Refused unless ``is_peer``."""
-        if not self.is_peer(headers, certified):
+        if not self.is_peer(headers, cert_names):
             raise Refused("Only the other nodes of this triad may send this.", status=403)
 
-    def is_peer(self, headers: Headers, certified: Collection[str] = ()) -> bool:
+    def is_peer(self, headers: Headers, cert_names: Collection[str] = ()) -> bool:
         """Return whether a message proves that another node of the triad has sent it.
 
         ``certified`` has the names in the certificate of the sender, which TLS has verified.
         """
         if self.peers and not self.secret:
-            names = [normalize_host(name) for name in certified]
+            names = [normalize_host(name) for name in cert_names]
             return any(_is_for(name, host) for name in names for host in self.peers)
         given = dict(headers).get(SECRET_HEADER, b"")
         return not self.secret or hmac.compare_digest(given, self.secret.encode("ascii"))
@@ -53,14 +53,14 @@ def _is_for(name: str, host: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _ReplaySigner(Signer):
+class _ReplaySigner(ResponseSigner):
     subject: bytes
 
-    def _signed(self, subject: bytes, digest: bytes, reply: Reply) -> Reply:  # noqa: ARG002
-        return Signer._signed(self, self.subject, digest, reply)  # noqa: SLF001 - slots break super()
+    def _add_signature(self, subject: bytes, digest: bytes, reply: Reply) -> Reply:  # noqa: ARG002
+        return ResponseSigner._add_signature(self, self.subject, digest, reply)  # noqa: SLF001 - slots break super()
 
 
-def new_signer(seed: str, license_text: str, subject: bytes = b"") -> Signer:
+def create_signer(seed: str, license_text: str, subject: bytes = b"") -> ResponseSigner:
     """Return a signer for a private key, given as 64 hexadecimal digits.
 
     A fault can pass ``subject``, which is then signed instead of the digest of the request.
@@ -70,4 +70,4 @@ def new_signer(seed: str, license_text: str, subject: bytes = b"") -> Signer:
     key = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(seed))
     if subject:
         return _ReplaySigner(key=key, license_text=license_text, subject=subject)
-    return Signer(key=key, license_text=license_text)
+    return ResponseSigner(key=key, license_text=license_text)

@@ -21,9 +21,11 @@ from fakeserver.http.ports import BACKLOG
 if sys.platform != "win32":
     import resource
 
-ACCEPTS_PER_TURN = 32
+MAX_ACCEPTS_PER_ITERATION = 32
 SPARE_DESCRIPTORS = 64  # for files and for other nodes; fewer under a very low limit
-PAUSE_S = 0.1  # pause in accepting when there is no descriptor even to refuse a connection
+ACCEPT_RETRY_DELAY_S = (
+    0.1  # pause in accepting when there is no descriptor even to refuse a connection
+)
 
 OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
@@ -36,7 +38,7 @@ def raise_descriptor_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-class Listener:
+class ConnectionListener:
     """Accepts connections on a bound socket, which it owns.
 
     ``create`` returns the protocol of a new connection; its argument is whether the connection must
@@ -49,15 +51,15 @@ class Listener:
         self,
         sock: socket.socket,
         *,
-        create: Callable[[bool], asyncio.Protocol],
-        make_room: Callable[[], bool],
-        refusal: Callable[[], bytes],
+        protocol_factory: Callable[[bool], asyncio.Protocol],
+        close_idle_connection: Callable[[], bool],
+        overload_response: Callable[[], bytes],
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,
     ) -> None:
         self._socket = sock
-        self._create = create
-        self._make_room = make_room
-        self._refusal = refusal
+        self._create = protocol_factory
+        self._make_room = close_idle_connection
+        self._refusal = overload_response
         self._tls = tls
         self._loop = asyncio.get_running_loop()
         self._acceptor: asyncio.Task[None] | None = None
@@ -96,7 +98,7 @@ class Listener:
             self._reserve = None
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
+        for _ in range(MAX_ACCEPTS_PER_ITERATION):
             try:
                 connection, _ = self._socket.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -126,7 +128,7 @@ class Listener:
         """Close an idle connection, or else the oldest of many TLS handshakes. False if neither."""
         if self._make_room():
             return True
-        if self._tls() is None or len(self._tasks) <= 2 * ACCEPTS_PER_TURN:
+        if self._tls() is None or len(self._tasks) <= 2 * MAX_ACCEPTS_PER_ITERATION:
             return False
         oldest = next(iter(self._tasks))
         del self._tasks[oldest]
@@ -156,7 +158,7 @@ class Listener:
             self._reserve = os.open(os.devnull, os.O_RDONLY)
         except OSError:
             self.pause()
-            self._loop.call_later(PAUSE_S, self._resume)
+            self._loop.call_later(ACCEPT_RETRY_DELAY_S, self._resume)
 
     def _resume(self) -> None:
         if self._socket.fileno() >= 0:

@@ -15,13 +15,13 @@ from palserver.model.fast_dataclass import fast_dataclass
 from palserver.wire import codec
 
 # A body over its limit is read and dropped up to this size, so that the connection stays open.
-DISCARD_LIMIT_BYTES = 16 * 1024 * 1024
+MAX_DISCARD_BYTES = 16 * 1024 * 1024
 
 _PHRASES = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
 
 
 @fast_dataclass
-class Request:
+class HttpRequest:
     """A complete request: header names in lower case, path and query without escapes."""
 
     method: str
@@ -52,7 +52,7 @@ class H11Exchange:
         self._body = bytearray()
         self._size = 0
 
-    def feed(self, data: bytes) -> Request | None:
+    def feed(self, data: bytes) -> HttpRequest | None:
         """Parse more data. Return the request when it is complete.
 
         Raises:
@@ -68,7 +68,7 @@ class H11Exchange:
                 elif isinstance(event, h11.Data):
                     self._take(event.data)
                 elif self._head is not None:
-                    return Request(
+                    return HttpRequest(
                         method=self._head.method.decode("ascii"),
                         path=self._path,
                         headers=tuple(self._head.headers),
@@ -78,7 +78,7 @@ class H11Exchange:
             raise codec.Refused(f"Not valid HTTP/1.1: {error}.") from error
         return None
 
-    def interim(self) -> bytes:
+    def continue_response(self) -> bytes:
         """Return ``100 Continue`` if the client waits for it (RFC 9110, 10.1.1), else nothing.
 
         Raises:
@@ -87,12 +87,12 @@ class H11Exchange:
         if self._head is None or not self._h11.they_are_waiting_for_100_continue:
             return b""
         if int(dict(self._head.headers).get(b"content-length", b"0")) > self._limit_bytes:
-            raise codec.too_large(self._limit_bytes)
+            raise codec.body_too_large_error(self._limit_bytes)
         return self._h11.send(h11.InformationalResponse(status_code=100, headers=[]))
 
-    def encode(self, reply: codec.Reply, *, is_last: bool) -> bytes:
+    def encode(self, reply: codec.Reply, *, close: bool) -> bytes:
         """Encode the reply. ``is_last`` adds ``connection: close``."""
-        closing = [(b"connection", b"close")] if is_last else []
+        closing = [(b"connection", b"close")] if close else []
         is_head = self._head is not None and self._head.method == b"HEAD"
         events = (
             h11.Response(
@@ -106,20 +106,20 @@ class H11Exchange:
         return b"".join([self._h11.send(event) for event in events])
 
     @property
-    def unread(self) -> bytes:
+    def trailing_data(self) -> bytes:
         """The data after the request."""
         return self._h11.trailing_data[0]
 
     @property
-    def is_last(self) -> bool:
+    def must_close(self) -> bool:
         """Whether the connection must close after the reply."""
         return h11.MUST_CLOSE in (self._h11.their_state, self._h11.our_state)
 
     def _take(self, data: bytes) -> None:
         """Add data to the body. What is over the limit is counted and dropped."""
         self._size += len(data)
-        if self._size > self._limit_bytes + DISCARD_LIMIT_BYTES:
-            raise codec.too_large(self._limit_bytes)
+        if self._size > self._limit_bytes + MAX_DISCARD_BYTES:
+            raise codec.body_too_large_error(self._limit_bytes)
         if len(self._body) <= self._limit_bytes:
             self._body += data
 

@@ -16,18 +16,18 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 
-from fakeserver.http.guard import PEER_LIMIT_BYTES
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES
 from fakeserver.http.resolver import PeerResolver
 from palserver.model.addresses import DEFAULT_PORTS
 
-HEAD_LIMIT_BYTES = 64 * 1024
-HANDSHAKE_LIMIT_S = 3.0  # it takes milliseconds, and a second on an overloaded machine
-JSON_HEAD = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"
+MAX_HEADER_BYTES = 64 * 1024
+HANDSHAKE_TIMEOUT_S = 3.0  # it takes milliseconds, and a second on an overloaded machine
+JSON_HEADERS = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})\r\n", re.IGNORECASE)
 
 
-class Link:
+class PeerClient:
     """Sends messages of one kind to one peer, one at a time.
 
     ``deliver`` gets the kind and the body of each reply. At most ``limit`` messages wait; a new one
@@ -40,7 +40,7 @@ class Link:
     one: a firewall may have forgotten the older. If that is answered, ``when_renewed`` is called,
     and the other links to this peer should be renewed. None: never.
 
-    A TLS handshake is not part of an exchange; it may take ``HANDSHAKE_LIMIT_S``.
+    A TLS handshake is not part of an exchange; it may take ``HANDSHAKE_TIMEOUT_S``.
 
     All calls must come from one event loop. A task exists only while a connection is opened,
     because elections need messages to leave at once.
@@ -52,16 +52,16 @@ class Link:
         kind: str,
         *,
         resolver: PeerResolver,
-        limit: int,
+        max_queued: int,
         timeout_s: float,
-        deliver: Callable[[str, bytes], None],
+        on_response: Callable[[str, bytes], None],
         secret: str = "",
-        when_forbidden: Callable[[str], object] | None = None,
-        doubt_s: float | None = None,
-        when_renewed: Callable[[], object] = lambda: None,
+        on_auth_failure: Callable[[str], object] | None = None,
+        stale_timeout_s: float | None = None,
+        on_reconnected: Callable[[], object] = lambda: None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self._when_forbidden = when_forbidden
+        self._when_forbidden = on_auth_failure
         self._tls = tls
         self._resolver = resolver
         self._host, port = peer
@@ -71,23 +71,23 @@ class Link:
         head = f"POST /v1/peer/{kind} HTTP/1.1\r\nhost: {self._host}\r\n"
         if secret:
             head += f"triad-secret: {secret}\r\n"
-        self._head = head.encode("ascii") + JSON_HEAD
-        self._waiting: deque[bytes] = deque(maxlen=limit)
+        self._head = head.encode("ascii") + JSON_HEADERS
+        self._waiting: deque[bytes] = deque(maxlen=max_queued)
         self._timeout_s = timeout_s
-        self._deliver = deliver
-        self._connection: Connection | None = None
+        self._deliver = on_response
+        self._connection: PeerConnection | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._current: bytes | None = None
         self._current_era = self._era = 0
         self._timer: asyncio.TimerHandle | None = None
-        self._doubt_s = doubt_s
+        self._doubt_s = stale_timeout_s
         self._doubt: asyncio.TimerHandle | None = None
-        self._when_renewed = when_renewed
+        self._when_renewed = on_reconnected
         self._is_renewed = False
         self._is_closed = False
 
     @property
-    def waiting(self) -> int:
+    def queue_size(self) -> int:
         """The number of messages that wait."""
         return len(self._waiting)
 
@@ -103,14 +103,14 @@ class Link:
         self._waiting.append(self._head % len(content) + content)
         self._send_next()
 
-    def forget(self) -> None:
+    def discard_pending(self) -> None:
         """Drop the waiting messages, and ignore the reply to the current one."""
         self._waiting.clear()
         self._era += 1
 
-    def renew(self) -> None:
+    def reconnect(self) -> None:
         """Replace an older connection, and repeat the message that waits for its reply there."""
-        if self._connection is not None and self._connection.has_replied:
+        if self._connection is not None and self._connection.has_responded:
             self._disconnect()
             if self._current is not None:
                 self._start_connect()
@@ -130,15 +130,15 @@ class Link:
         if self._connection is None:
             self._start_connect()
         else:
-            self._connection.ask(self._current)
-            if self._doubt_s is not None and self._connection.has_replied:
+            self._connection.send_request(self._current)
+            if self._doubt_s is not None and self._connection.has_responded:
                 self._doubt = loop.call_later(self._doubt_s, self._doubt_connection)
         # Last, while the peer is at work already.
         self._timer = loop.call_later(self._timeout_s, self._give_up)
 
     def _doubt_connection(self) -> None:
         self._is_renewed = True
-        self.renew()
+        self.reconnect()
 
     def _restart_timer(self, timeout_s: float) -> None:
         if self._timer is not None:
@@ -168,17 +168,17 @@ class Link:
             return
         self._connection = connection
         if self._current is not None:
-            connection.ask(self._current)
+            connection.send_request(self._current)
         if self._tls is not None:
             self._restart_timer(self._timeout_s)
 
-    def _new_connection(self) -> Connection:
+    def _new_connection(self) -> PeerConnection:
         """Return the protocol for a socket that has just connected. A TLS handshake follows."""
         # A handshake can take longer than an exchange may. If each timeout started a new one, none
         # would finish, and the triad would never have a quorum.
         if self._tls is not None:
-            self._restart_timer(max(self._timeout_s, HANDSHAKE_LIMIT_S))
-        return Connection(self._replied, self._lost)
+            self._restart_timer(max(self._timeout_s, HANDSHAKE_TIMEOUT_S))
+        return PeerConnection(self._replied, self._lost)
 
     def _replied(self, body: bytes | None) -> None:
         era = self._current_era
@@ -207,7 +207,7 @@ class Link:
         if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
             self._note_refusal(getattr(error, "verify_message", "") or error.reason or str(error))
 
-    def _lost(self, connection: Connection, error: Exception | None) -> None:
+    def _lost(self, connection: PeerConnection, error: Exception | None) -> None:
         """Handle the end of a connection. Reconnect if it was in use: the peer may be new."""
         if connection is not self._connection:
             return
@@ -216,7 +216,7 @@ class Link:
         self._connection = None
         if self._current is None:
             return
-        if connection.has_replied:
+        if connection.has_responded:
             self._start_connect()
         else:
             self._fail()
@@ -253,7 +253,7 @@ class Link:
             self._connecting = None
 
 
-class Connection(asyncio.Protocol):
+class PeerConnection(asyncio.Protocol):
     """One connection to a peer.
 
     ``replied`` is called with the body of each reply, or None if the peer refused. ``lost`` is
@@ -263,14 +263,14 @@ class Connection(asyncio.Protocol):
     def __init__(
         self,
         replied: Callable[[bytes | None], None],
-        lost: Callable[[Connection, Exception | None], None],
+        lost: Callable[[PeerConnection, Exception | None], None],
     ) -> None:
         self._replied = replied
         self._lost = lost
         self._transport: asyncio.Transport | None = None
         self._received = b""
         self._expects_reply = False
-        self.has_replied = False
+        self.has_responded = False
         self.is_forbidden = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -282,7 +282,7 @@ class Connection(asyncio.Protocol):
         """Report the end of the connection."""
         self._lost(self, exc)
 
-    def ask(self, request: bytes) -> None:
+    def send_request(self, request: bytes) -> None:
         """Send a request. The previous one must be complete."""
         assert self._transport is not None
         self._expects_reply = True
@@ -298,17 +298,17 @@ class Connection(asyncio.Protocol):
         """Parse a reply. Close the connection if it is unexpected or not from a node."""
         self._received += data
         head, end, rest = self._received.partition(b"\r\n\r\n")
-        if not end and len(head) < HEAD_LIMIT_BYTES and self._expects_reply:
+        if not end and len(head) < MAX_HEADER_BYTES and self._expects_reply:
             return
         length = _LENGTH.search(head + b"\r\n")
         if (
             not self._expects_reply
             or length is None
-            or not len(rest) <= int(length[1]) <= PEER_LIMIT_BYTES
+            or not len(rest) <= int(length[1]) <= MAX_PEER_MESSAGE_BYTES
         ):
             self.disconnect()
         elif len(rest) == int(length[1]):
             self._received = b""
-            self._expects_reply, self.has_replied = False, True
+            self._expects_reply, self.has_responded = False, True
             self.is_forbidden = head.startswith(b"HTTP/1.1 403 ")
             self._replied(rest if head.startswith(b"HTTP/1.1 200 ") else None)

@@ -13,7 +13,7 @@ from palserver.model.addresses import DEFAULT_PORTS
 
 BACKLOG = 2048  # connections that may wait to be accepted; the kernel's limit may be lower
 
-KEEP_ALIVE = [
+KEEP_ALIVE_OPTIONS = [
     (getattr(socket, name), seconds)
     for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPALIVE", 60), ("TCP_KEEPINTVL", 15))
     if hasattr(socket, name)
@@ -27,7 +27,7 @@ CAN_HAND_OVER_SOCKETS = os.name == "posix"
 CAN_RESERVE = sys.platform == "linux"  # other systems cannot bind a second socket to a port
 
 
-class Port:
+class ReservedPort:
     """A port of the loopback interface, reserved for one node.
 
     Port 0 means any free port; None means the first free one of 27000 to 27009 (T13).
@@ -37,7 +37,7 @@ class Port:
     """
 
     def __init__(self, host: str, port: int | None) -> None:
-        reserved = first_free(host) if port is None else bound(host, port)
+        reserved = bind_default_port(host) if port is None else bind_socket(host, port)
         self._reserved: socket.socket | None = reserved
         self.address: tuple[str, int] = self._reserved.getsockname()[:2]
 
@@ -47,7 +47,7 @@ class Port:
             self.close()
             return None
         if CAN_RESERVE or self._reserved is None:
-            listener = bound(*self.address)
+            listener = bind_socket(*self.address)
         else:
             listener, self._reserved = self._reserved, None
         listener.listen(BACKLOG)
@@ -60,21 +60,21 @@ class Port:
             self._reserved = None
 
 
-def first_free(host: str) -> socket.socket:
+def bind_default_port(host: str) -> socket.socket:
     """Return a socket on the first free port of 27000 to 27009 (T13). Raises FakeTriadError."""
     cause: FakeTriadError | None = None
     for port in DEFAULT_PORTS:
         if would_shadow_listener(host, port):
             continue
         try:
-            return bound(host, port)
+            return bind_socket(host, port)
         except FakeTriadError as error:
             cause = cause or error
     first, last = DEFAULT_PORTS[0], DEFAULT_PORTS[-1]
     raise FakeTriadError(f"No port of {first} to {last} of {host} is free.") from cause
 
 
-def bound(host: str, port: int) -> socket.socket:
+def bind_socket(host: str, port: int) -> socket.socket:
     """Return a socket bound to a port; 0 for any free one. Raises FakeTriadError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     # Asyncio sets TCP_NODELAY only if the protocol is given.
@@ -87,7 +87,7 @@ def bound(host: str, port: int) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         # Python may know options that the system does not, as in Wine 8.
         with suppress(OSError):
-            for option, seconds in KEEP_ALIVE:
+            for option, seconds in KEEP_ALIVE_OPTIONS:
                 bound.setsockopt(socket.IPPROTO_TCP, option, seconds)
         bound.bind((host, port))
     except OSError as error:

@@ -11,40 +11,42 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from fakeserver.http.guard import PEER_LIMIT_BYTES, NodeGuard
-from fakeserver.http.listener import Listener
-from fakeserver.http.messages import H11Exchange, Request
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestGuard
+from fakeserver.http.listener import ConnectionListener
+from fakeserver.http.messages import H11Exchange, HttpRequest
 from fakeserver.model import peer_messages
 from fakeserver.model.events import Answer
-from palserver.model.problems import problem
+from palserver.model.problems import problem_response
 from palserver.model.requests import ClientCall, Status
 from palserver.wire import codec
-from palserver.wire.guard import Signer, refuse_stranger
+from palserver.wire.guard import ResponseSigner, unauthorized_response
 
 PEER_PATH = "/v1/peer/"
-ACCEPT_TURNS = 3  # turns of the event loop until an accepted connection has its protocol
-SHUTDOWN_S = 1.0  # time for the last replies when the server closes
-FIRST_REQUEST_S = 0.01  # grace period before a new connection may be closed for another client
-BUSY_S = 1.0  # Retry-After for a client that is refused for lack of descriptors
+ACCEPT_ITERATIONS = 3  # turns of the event loop until an accepted connection has its protocol
+SHUTDOWN_TIMEOUT_S = 1.0  # time for the last replies when the server closes
+FIRST_REQUEST_GRACE_S = (
+    0.01  # grace period before a new connection may be closed for another client
+)
+OVERLOAD_RETRY_AFTER_S = 1.0  # Retry-After for a client that is refused for lack of descriptors
 
 # Client input per turn of the event loop: 25 checkouts, or 200 renewals in batches. On an
 # overloaded machine they take as long as the interval of heartbeats in a test.
-READ_PER_TURN_BYTES = 8 * 1024
+READ_BUDGET_BYTES = 8 * 1024
 
 # Much longer than any renewal interval, so that renewals do not need new connections.
-KEEP_ALIVE_S = 3600.0
+KEEP_ALIVE_TIMEOUT_S = 3600.0
 
 # The names in a certificate that are hosts, as ``ssl`` calls them. Others may not be strings.
-HOST_NAMES = frozenset({"DNS", "IP Address"})
+HOST_SAN_TYPES = frozenset({"DNS", "IP Address"})
 
 Respond = Callable[[Answer | codec.Refused], object]
 Cancel = Callable[[], object]
 
 
-class Endpoint(Protocol):
+class RequestHandler(Protocol):
     """Answers the requests: a ``NodeDriver``, or what faults put in its place."""
 
-    def begin(self, call: ClientCall, respond: Respond) -> Cancel | None:
+    def submit(self, call: ClientCall, respond: Respond) -> Cancel | None:
         """Pass on a client's request. Call ``respond`` once, possibly before returning.
 
         Returns:
@@ -54,7 +56,7 @@ class Endpoint(Protocol):
             Refused: the node has halted.
         """
 
-    def call_peer(self, message: peer_messages.Message) -> peer_messages.Message:
+    def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
         """Return the reply to a peer's message. Raises Refused if there is none."""
 
     def node_info(self) -> dict[str, object]:
@@ -70,19 +72,19 @@ class HttpConnection(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, server: HttpServer, *, is_refused: bool = False) -> None:
-        self.request: Request | None = None
-        self.when_lost: Cancel | None = None
+    def __init__(self, server: HttpServer, *, peers_only: bool = False) -> None:
+        self.request: HttpRequest | None = None
+        self.on_disconnect: Cancel | None = None
         self.was_used = True
         # Until when the first request is expected, by the clock of the event loop.
-        self.expected_until = 0.0
+        self.grace_until = 0.0
         self._server = server
         self._exchange: H11Exchange | None = None
         self._unread = b""
         self._is_busy = False
         self._is_last = False
         self._is_full = False
-        self._is_refused = is_refused
+        self._is_refused = peers_only
         self._is_peer = False
         self._certified: tuple[str, ...] = ()
 
@@ -102,15 +104,15 @@ class HttpConnection(asyncio.Protocol):
         self.transport = transport
         certificate = transport.get_extra_info("peercert") or {}
         names = certificate.get("subjectAltName", ())
-        self._certified = tuple([name for kind, name in names if kind in HOST_NAMES])
-        self.expected_until = asyncio.get_running_loop().time() + FIRST_REQUEST_S
+        self._certified = tuple([name for kind, name in names if kind in HOST_SAN_TYPES])
+        self.grace_until = asyncio.get_running_loop().time() + FIRST_REQUEST_GRACE_S
         self._server.connections[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
         """Cancel the request, and remove the connection from the server."""
-        if self.when_lost is not None:
-            self.when_lost()
-        self._server.forget(self)
+        if self.on_disconnect is not None:
+            self.on_disconnect()
+        self._server.remove_connection(self)
 
     def data_received(self, data: bytes) -> None:
         """Parse a request, or keep the data until the previous request is answered."""
@@ -118,7 +120,11 @@ class HttpConnection(asyncio.Protocol):
             return  # RFC 9112, 9.6: nothing is read after the last request of a connection
         self.was_used = True
         self._unread += data
-        if self._is_busy or self._is_full or not (self._is_peer or self._server.may_read(self)):
+        if (
+            self._is_busy
+            or self._is_full
+            or not (self._is_peer or self._server.reserve_read_budget(self))
+        ):
             self.transport.pause_reading()
         else:
             self._read()
@@ -136,17 +142,17 @@ class HttpConnection(asyncio.Protocol):
         """Send the reply to the current request."""
         exchange = self._exchange
         assert exchange is not None
-        data = exchange.encode(reply, is_last=self._is_last)
-        self._is_last = self._is_last or exchange.is_last
-        if self._server.send is None:
+        data = exchange.encode(reply, close=self._is_last)
+        self._is_last = self._is_last or exchange.must_close
+        if self._server.send_hook is None:
             self.transport.write(data)
-            self.finish()
+            self.finish_response()
         else:
-            self._server.send(self, data)
+            self._server.send_hook(self, data)
 
-    def finish(self) -> None:
+    def finish_response(self) -> None:
         """Continue with the next request after the reply is sent."""
-        self.request = self.when_lost = self._exchange = None
+        self.request = self.on_disconnect = self._exchange = None
         self._is_busy = False
         if self._is_last:
             self.transport.close()
@@ -183,39 +189,39 @@ class HttpConnection(asyncio.Protocol):
         if request is not None:
             self._answer(request)
 
-    def _parse(self, data: bytes) -> Request | None:
+    def _parse(self, data: bytes) -> HttpRequest | None:
         if self._exchange is None:
-            limit_of = partial(self._server.body_limit_bytes, certified=self._certified)
+            limit_of = partial(self._server.body_limit_bytes, cert_names=self._certified)
             self._exchange = H11Exchange(limit_of)
         request = self._exchange.feed(data)
         if request is None:
-            interim = self._exchange.interim()
+            interim = self._exchange.continue_response()
             # Faults on replies do not support this one. Clients send the body without it.
-            if interim and self._server.send is None:
+            if interim and self._server.send_hook is None:
                 self.transport.write(interim)
-        elif self._exchange.is_last:
+        elif self._exchange.must_close:
             self._is_last = True
-        elif unread := self._exchange.unread:
+        elif unread := self._exchange.trailing_data:
             self._unread = unread
             # Otherwise the end of the connection would be noticed before these requests are read.
             self.transport.pause_reading()
         return request
 
-    def _answer(self, request: Request) -> None:
+    def _answer(self, request: HttpRequest) -> None:
         self.request = request
-        self.expected_until = 0.0
+        self.grace_until = 0.0
         self._is_busy = True
         guard = self._server.guard
         is_from_peer = request.path.startswith(PEER_PATH)
         self._is_peer = is_from_peer and guard.is_peer(request.headers, self._certified)
-        self._server.note_use(self)
+        self._server.mark_used(self)
         if self._is_refused and not self._is_peer:
             self._is_last = True
-            self.send(self._server.refusal())
+            self.send(self._server.overload_response())
             return
-        cancel = self._server.answer(request, self.send, self._certified)
-        if self.request is request and self.when_lost is None:
-            self.when_lost = cancel
+        cancel = self._server.handle_request(request, self.send, self._certified)
+        if self.request is request and self.on_disconnect is None:
+            self.on_disconnect = cancel
 
 
 class HttpServer:
@@ -230,17 +236,17 @@ class HttpServer:
 
     def __init__(
         self,
-        endpoint: Endpoint,
-        guard: NodeGuard = NodeGuard(),  # noqa: B008 - a frozen value
+        endpoint: RequestHandler,
+        guard: NodeRequestGuard = NodeRequestGuard(),  # noqa: B008 - a frozen value
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.endpoint = endpoint
         self.guard = guard
         self.tls = tls
-        self.send: Callable[[HttpConnection, bytes], object] | None = None
+        self.send_hook: Callable[[HttpConnection, bytes], object] | None = None
         self.connections: dict[HttpConnection, None] = {}
         self.address = ("", 0)
-        self._listener: Listener | None = None
+        self._listener: ConnectionListener | None = None
         self._sweep: asyncio.TimerHandle | None = None
         self._is_empty = asyncio.Event()
         self._read_bytes = 0  # in this turn of the event loop
@@ -250,11 +256,13 @@ class HttpServer:
     async def open(self, listener: socket.socket) -> None:
         """Accept connections on ``listener``, a bound socket that the server will close."""
         self.address = listener.getsockname()[:2]
-        self._listener = Listener(
+        self._listener = ConnectionListener(
             listener,
-            create=lambda is_refused: HttpConnection(self, is_refused=is_refused),
-            make_room=self._close_longest_idle,
-            refusal=lambda: H11Exchange(self.body_limit_bytes).encode(self.refusal(), is_last=True),
+            protocol_factory=lambda is_refused: HttpConnection(self, peers_only=is_refused),
+            close_idle_connection=self._close_longest_idle,
+            overload_response=lambda: H11Exchange(self.body_limit_bytes).encode(
+                self.overload_response(), close=True
+            ),
             tls=lambda: self.tls,
         )
         await self._listener.open()
@@ -262,7 +270,7 @@ class HttpServer:
             self._close_unused()
 
     def stop_accepting(self) -> None:
-        """Accept no new connections. Call ``close_port`` ``ACCEPT_TURNS`` turns later.
+        """Accept no new connections. Call ``close_port`` ``ACCEPT_ITERATIONS`` turns later.
 
         asyncio loses connections that it is accepting when the port is closed.
         """
@@ -278,7 +286,7 @@ class HttpServer:
     async def close(self) -> None:
         """Close the port, then each connection after the reply to its current request."""
         self.stop_accepting()
-        for _ in range(ACCEPT_TURNS):
+        for _ in range(ACCEPT_ITERATIONS):
             await asyncio.sleep(0)
         self.close_port()
         if self._sweep is not None:
@@ -288,22 +296,22 @@ class HttpServer:
         if self.connections:
             self._is_empty.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(SHUTDOWN_S):
+                async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                     await self._is_empty.wait()
         for connection in tuple(self.connections):
             connection.transport.abort()
 
-    def forget(self, connection: HttpConnection) -> None:
+    def remove_connection(self, connection: HttpConnection) -> None:
         """Remove a closed connection."""
         self.connections.pop(connection, None)
         if not self.connections:
             self._is_empty.set()
 
-    def note_use(self, connection: HttpConnection) -> None:
+    def mark_used(self, connection: HttpConnection) -> None:
         """Mark a connection as the most recently used."""
         self.connections[connection] = self.connections.pop(connection, None)
 
-    def may_read(self, connection: HttpConnection) -> bool:
+    def reserve_read_budget(self, connection: HttpConnection) -> bool:
         """Whether a client's request may be read now. If not, it is read in a later turn.
 
         A thousand requests in one turn of the event loop would delay the heartbeats until another
@@ -311,7 +319,7 @@ class HttpServer:
         """
         if not self._read_bytes:
             asyncio.get_running_loop().call_soon(self._begin_turn)
-        may_read = self._read_bytes < READ_PER_TURN_BYTES
+        may_read = self._read_bytes < READ_BUDGET_BYTES
         self._read_bytes += connection.unread_bytes
         if not may_read:
             self._postponed.append(connection)
@@ -319,24 +327,24 @@ class HttpServer:
 
     def _begin_turn(self) -> None:
         self._read_bytes = 0
-        while self._postponed and self._read_bytes < READ_PER_TURN_BYTES:
+        while self._postponed and self._read_bytes < READ_BUDGET_BYTES:
             connection = self._postponed.popleft()
-            self.may_read(connection)
+            self.reserve_read_budget(connection)
             connection.read_next()
 
-    def refusal(self) -> codec.Reply:
+    def overload_response(self) -> codec.Reply:
         """Return the reply to a client for whose connection there is no room."""
         detail = "This node has no descriptor left for more connections."
-        refused = problem("overloaded", detail, retry_after_s=BUSY_S)
+        refused = problem_response("overloaded", detail, retry_after_s=OVERLOAD_RETRY_AFTER_S)
         return self.encode(
             Answer(token=0, status=refused.status, body=self._with_node_info(refused.body))
         )
 
-    def answer(
+    def handle_request(
         self,
-        request: Request,
+        request: HttpRequest,
         respond: Callable[[codec.Reply], object],
-        certified: tuple[str, ...] = (),
+        cert_names: tuple[str, ...] = (),
     ) -> Cancel | None:
         """Pass a request to the endpoint. Call ``respond`` once, possibly before returning.
 
@@ -351,22 +359,22 @@ class HttpServer:
         try:
             is_from_peer = request.path.startswith(PEER_PATH)
             if is_from_peer:
-                self.guard.check_peer(request.headers, certified)
+                self.guard.check_peer(request.headers, cert_names)
             else:
-                self.guard.check(request.headers)
-            limit_bytes = PEER_LIMIT_BYTES if is_from_peer else codec.REQUEST_LIMIT_BYTES
+                self.guard.check_host_and_origin(request.headers)
+            limit_bytes = MAX_PEER_MESSAGE_BYTES if is_from_peer else codec.MAX_REQUEST_BYTES
             if len(request.body) > limit_bytes:
-                raise codec.too_large(limit_bytes)
+                raise codec.body_too_large_error(limit_bytes)
             if is_from_peer:
                 respond(self._answer_peer(request))
                 return None
-            call = codec.read_call(
+            call = codec.decode_request(
                 method=request.method, path=request.path, headers=request.headers, body=request.body
             )
-            if not self.guard.admits(call.request, request.headers):
+            if not self.guard.is_authorized(call.request, request.headers):
                 refuse = partial(self._refuse_stranger, request.headers, respond)
-                return self.endpoint.begin(ClientCall(request=Status()), refuse)
-            return self.endpoint.begin(call, lambda answer: respond(self.encode(answer)))
+                return self.endpoint.submit(ClientCall(request=Status()), refuse)
+            return self.endpoint.submit(call, lambda answer: respond(self.encode(answer)))
         except codec.Refused as refused:
             respond(self.encode(refused))
             return None
@@ -378,15 +386,15 @@ class HttpServer:
         status: Answer | codec.Refused,
     ) -> None:
         is_master = isinstance(status, Answer) and status.body.get("state") == "master"
-        refusal = refuse_stranger(headers, is_master=is_master)
+        refusal = unauthorized_response(headers, is_master=is_master)
         respond(codec.write_reply(refusal.status, self._with_node_info(refusal.body)))
 
     def body_limit_bytes(
-        self, path: str, headers: codec.Headers, certified: tuple[str, ...] = ()
+        self, path: str, headers: codec.Headers, cert_names: tuple[str, ...] = ()
     ) -> int:
         """Return the size limit of a body. Only the other nodes may send whole lease tables."""
-        is_peer = path.startswith(PEER_PATH) and self.guard.is_peer(headers, certified)
-        return PEER_LIMIT_BYTES if is_peer else codec.REQUEST_LIMIT_BYTES
+        is_peer = path.startswith(PEER_PATH) and self.guard.is_peer(headers, cert_names)
+        return MAX_PEER_MESSAGE_BYTES if is_peer else codec.MAX_REQUEST_BYTES
 
     def encode(self, answer: Answer | codec.Refused) -> codec.Reply:
         """Encode an answer, or a refusal with the members that every reply contains."""
@@ -403,18 +411,20 @@ class HttpServer:
         except codec.Refused:  # the node halts on this request
             return dict(problem_body)
 
-    def _answer_peer(self, request: Request) -> codec.Reply:
+    def _answer_peer(self, request: HttpRequest) -> codec.Reply:
         if request.method != "POST":
             detail = f"{request.method} is not allowed between nodes; use POST."
             raise codec.Refused(detail, status=405, allow="POST")
         kind = request.path.removeprefix(PEER_PATH)
         try:
-            message = peer_messages.decode(kind, codec.read_object(request.body))
+            message = peer_messages.decode(kind, codec.decode_json_object(request.body))
         except ValueError as error:
             raise codec.Refused(f"Not a message between nodes: {error}.") from error
-        if isinstance(message, peer_messages.Reply):
+        if isinstance(message, peer_messages.PeerResponse):
             raise codec.Refused("Not a message between nodes: a reply without a request.")
-        return codec.write_reply(200, peer_messages.encode(self.endpoint.call_peer(message)))
+        return codec.write_reply(
+            200, peer_messages.encode(self.endpoint.handle_peer_request(message))
+        )
 
     def _close_longest_idle(self) -> bool:
         """Close the connection that was unused for the longest time. Return False if all are used.
@@ -424,8 +434,8 @@ class HttpServer:
         now = asyncio.get_running_loop().time()
         for connection in tuple(self.connections):
             if not connection.is_idle:
-                self.note_use(connection)
-            elif now >= connection.expected_until:
+                self.mark_used(connection)
+            elif now >= connection.grace_until:
                 connection.close()
                 return True
         return False
@@ -440,14 +450,16 @@ class HttpServer:
                 connection.transport.close()
 
     def _close_unused(self) -> None:
-        """Close connections without a request in the last ``KEEP_ALIVE_S`` seconds, and repeat."""
+        """Close connections without a request in the last ``KEEP_ALIVE_TIMEOUT_S`` seconds, and repeat."""
         for connection in tuple(self.connections):
             connection.close_if_unused()
-        self._sweep = asyncio.get_running_loop().call_later(KEEP_ALIVE_S, self._close_unused)
+        self._sweep = asyncio.get_running_loop().call_later(
+            KEEP_ALIVE_TIMEOUT_S, self._close_unused
+        )
 
 
 def _signed(
-    respond: Callable[[codec.Reply], object], signer: Signer, request: Request
+    respond: Callable[[codec.Reply], object], signer: ResponseSigner, request: HttpRequest
 ) -> Callable[[codec.Reply], object]:
     """Return a function that signs a reply before it is sent."""
     asked = request.method, request.path, request.body

@@ -9,17 +9,17 @@ from typing import Any
 from fakeserver.model.node_config import FLEXNET, REPLICATED
 from palserver.model.addresses import is_loopback
 from palserver.model.roles import ROLES
-from palserver.model.timing import DEFAULT_INTERVAL_S, failover_s
+from palserver.model.timing import DEFAULT_HEARTBEAT_INTERVAL_S, failover_s
 
 DEFAULT_VENDOR = "palisade"
 """The vendor daemon of a triad without a license file."""
 
-GRANTS = (REPLICATED, FLEXNET)
+GRANT_MODES = (REPLICATED, FLEXNET)
 """At a change of master, the next one knows the grants (G2), or it starts empty (G5, E9)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Credentials:
+class NodeCredentials:
     """What a node proves its identity with; each is empty if it has none. ``repr`` hides secrets.
 
     Attributes:
@@ -42,7 +42,7 @@ class Credentials:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class NodeSettings:
     """One node of a triad. Times in seconds.
 
     Attributes:
@@ -53,7 +53,7 @@ class Settings:
         license_file: Path of a license file, read for a machine that has ``hostids``, or None.
         interval_s: The license file's interval, which ``heartbeat_s`` stands for.
         has_order_mismatch: The three license files order their SERVER lines differently (T11).
-        grants: One of ``GRANTS``.
+        grants: One of ``GRANT_MODES``.
         credentials: What it proves its identity with.
         names: Host names of this node, in addition to those in ``triad``.
     """
@@ -72,10 +72,10 @@ class Settings:
     options_file: str | None = None
     license_file: str | None = None
     hostids: tuple[str, ...] = ()
-    interval_s: float = DEFAULT_INTERVAL_S
+    interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S
     has_order_mismatch: bool = False
     grants: str = REPLICATED
-    credentials: Credentials = Credentials()
+    credentials: NodeCredentials = NodeCredentials()
     names: tuple[str, ...] = ()
 
     @property
@@ -93,11 +93,11 @@ class Settings:
         return asdict(self)
 
     @classmethod
-    def from_json(cls, fields: Mapping[str, Any]) -> Settings:
+    def from_json(cls, fields: Mapping[str, Any]) -> NodeSettings:
         """Read what `to_json` returned, after JSON turned its tuples into lists."""
         triad = tuple((host, port) for host, port in fields["triad"])
         hostids, names = tuple(fields["hostids"]), tuple(fields["names"])
-        credentials = Credentials(**fields["credentials"])
+        credentials = NodeCredentials(**fields["credentials"])
         read = {"triad": triad, "hostids": hostids, "names": names, "credentials": credentials}
         return cls(**{**fields, **read})
 

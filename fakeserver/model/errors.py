@@ -5,7 +5,7 @@ from __future__ import annotations
 from palclient.errors import PalError
 
 EXIT_FAILED = 1
-EXIT_REFUSED = 2
+EXIT_REJECTED = 2
 
 
 class FakeTriadError(PalError):

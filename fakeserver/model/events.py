@@ -24,7 +24,7 @@ from palserver.model.requests import (  # noqa: F401 - faults of users import th
     Usage,
 )
 from palserver.model.roles import Role
-from palserver.model.seats import Record, Version
+from palserver.model.seats import Record, RecordVersion
 
 # --- events ---------------------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class AppendPiece:
     """
 
     records: tuple[Record, ...]
-    since: Version | None
+    since: RecordVersion | None
 
 
 @fast_dataclass

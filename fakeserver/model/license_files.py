@@ -13,26 +13,26 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.lexical import normalize_host
-from palserver.licensing.checks.license_check import BAD_FILE, Objection
+from palserver.licensing.checks.license_check import BAD_FILE, LicenseRejection
 
 MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetical order")
 """Written to the debug log when the files disagree on the order (T11)."""
 
 
-def triad_objection(license_file: LicenseFile) -> Objection | None:
+def validate_triad_license(license_file: LicenseFile) -> LicenseRejection | None:
     """Object to a file with wrong SERVER lines, or not three of them (T10, T12)."""
     path, servers = license_file.path, license_file.servers
     for error in license_file.server_errors:
-        return Objection(code=BAD_FILE, path=path, line=error.line, reason=error.message)
+        return LicenseRejection(code=BAD_FILE, path=path, line=error.line, reason=error.message)
     if license_file.is_triad:
         return None
     reason = f"A triad needs three SERVER lines, and the file has {'one' if servers else 'none'}."
-    return Objection(
+    return LicenseRejection(
         code=BAD_FILE, path=path, line=servers[0].line if servers else 1, reason=reason
     )
 
 
-def serving_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...], bool]:
+def resolve_server_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...], bool]:
     """Return the SERVER lines in role order, and whether the nodes' files agree on it (T11).
 
     Files with the same hosts in different orders give the alphabetical order. The lines are those
@@ -48,13 +48,15 @@ def serving_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...],
     True
     """
     first = files[0].servers
-    alike = [one for one in files if places(one) == places(files[0])]
+    alike = [
+        one for one in files if sorted_server_addresses(one) == sorted_server_addresses(files[0])
+    ]
     if len({tuple(map(_place, one.servers)) for one in alike}) == 1:
         return first, True
     return tuple(sorted(first, key=_place)), False
 
 
-def places(read: LicenseFile) -> list[tuple[str, int]]:
+def sorted_server_addresses(read: LicenseFile) -> list[tuple[str, int]]:
     """Return host and port of each SERVER line, in alphabetical order."""
     return sorted(map(_place, read.servers))
 
@@ -64,7 +66,7 @@ def _place(server: ServerLine) -> tuple[str, int]:
     return normalize_host(server.host), server.port or 0
 
 
-def written_license(
+def generate_license(
     addresses: Sequence[tuple[str, int]], features: Mapping[str, int], *, primary_is_master: bool
 ) -> str:
     """Return a license file for a triad at these addresses, for all versions up to 99.
@@ -90,13 +92,13 @@ def format_license(
     version: str,
     expiry: str,
     *,
-    more: Iterable[str] = (),
+    extra_lines: Iterable[str] = (),
 ) -> str:
     """Return a license file with these SERVER lines. Without a ``publisher`` it is unsigned."""
     lines = [*servers, f"VENDOR {DEFAULT_VENDOR}"]
     for name, seats in features.items():
         lines.append(f"FEATURE {name} {DEFAULT_VENDOR} {version} {expiry} {seats}")
-    lines += more
+    lines += extra_lines
     if publisher is not None:
         unsigned = read_license_file("\n".join([*lines, ""]).encode())
         for feature in unsigned.features:
@@ -104,7 +106,9 @@ def format_license(
     return "\n".join([*lines, ""])
 
 
-def not_enforced(license_file: LicenseFile | None, options: OptionsFile | None) -> list[str]:
+def list_unenforced_settings(
+    license_file: LicenseFile | None, options: OptionsFile | None
+) -> list[str]:
     """What the files say and no server enforces, beyond their ``problems``: for the log."""
     found = []
     if license_file is not None:

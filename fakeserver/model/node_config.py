@@ -29,10 +29,10 @@ class FakeNodeConfig(NodeConfig):
     cluster: str
     server_lines: str = ""
     grants: str = REPLICATED
-    piece_records: int = 500
+    chunk_size: int = 500
 
     @property
-    def why_no_loans(self) -> str:
+    def borrowing_disabled_reason(self) -> str:
         """See `NodeConfig`.
 
         Borrowers do not renew, so a master that starts with an empty table would never learn of a

@@ -14,7 +14,7 @@ from palserver.model import json_fields
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.roles import Role
-from palserver.model.seats import Record, Version
+from palserver.model.seats import Record, RecordVersion
 
 Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
 
@@ -45,7 +45,7 @@ class Heartbeat:
 
 
 @fast_dataclass
-class HeartbeatReply:
+class HeartbeatResponse:
     """``accepted``: the sender follows this master, and its table has no gap up to ``op`` (E2)."""
 
     kind: ClassVar[Kind] = "heartbeat"
@@ -58,7 +58,7 @@ class HeartbeatReply:
 
 
 @fast_dataclass
-class VoteAsk:
+class VoteRequest:
     """Request a vote for the sender as master of ``asked_term`` (E1).
 
     Attributes:
@@ -74,7 +74,7 @@ class VoteAsk:
 
 
 @fast_dataclass
-class VoteReply:
+class VoteResponse:
     """Grant or refuse a vote.
 
     Attributes:
@@ -97,7 +97,7 @@ class VoteReply:
 
 
 @fast_dataclass
-class Append:
+class AppendRequest:
     """Replicate what the operations after ``base_op`` wrote, up to ``op``.
 
     Attributes:
@@ -117,7 +117,7 @@ class Append:
 
 
 @fast_dataclass
-class AppendReply:
+class AppendResponse:
     """``accepted``: the records are on disk, and the table has no gap up to ``op``.
 
     Otherwise the terms differ, or the sender lacks earlier operations.
@@ -133,7 +133,7 @@ class AppendReply:
 
 
 @fast_dataclass
-class TableAsk:
+class TableChunkRequest:
     """Request the next piece of the receiver's table (E2).
 
     Attributes:
@@ -150,14 +150,14 @@ class TableAsk:
     cluster: str
     term: int
     number: int
-    since: Version
+    since: RecordVersion
     start: int
-    has: Version
+    has: RecordVersion
     newer: tuple[Record, ...]
 
 
 @fast_dataclass
-class TableReply:
+class TableChunkResponse:
     """A piece of the sender's table, as it was at the first request of this transfer.
 
     Attributes:
@@ -179,7 +179,7 @@ class TableReply:
 
 
 @fast_dataclass
-class Transfer:
+class HandoverRequest:
     """Hand over the mastership (E6).
 
     The sender has stopped serving and votes for the receiver in ``term``. The receiver has the same
@@ -194,7 +194,7 @@ class Transfer:
 
 
 @fast_dataclass
-class TransferReply:
+class HandoverResponse:
     """``accepted``: the sender leads ``term``."""
 
     kind: ClassVar[Kind] = "transfer"
@@ -204,9 +204,11 @@ class TransferReply:
     accepted: bool
 
 
-Ask = Heartbeat | VoteAsk | Append | TableAsk | Transfer
-Reply = HeartbeatReply | VoteReply | AppendReply | TableReply | TransferReply
-Message = Ask | Reply
+PeerRequest = Heartbeat | VoteRequest | AppendRequest | TableChunkRequest | HandoverRequest
+PeerResponse = (
+    HeartbeatResponse | VoteResponse | AppendResponse | TableChunkResponse | HandoverResponse
+)
+Message = PeerRequest | PeerResponse
 
 
 # --- JSON -----------------------------------------------------------------------------------------
@@ -214,7 +216,7 @@ Message = Ask | Reply
 
 def encode(message: Message) -> dict[str, object]:
     """Return the message as JSON members; ``reply`` is true for a reply."""
-    members: dict[str, object] = {"reply": isinstance(message, Reply)}
+    members: dict[str, object] = {"reply": isinstance(message, PeerResponse)}
     for name in _MEMBERS[type(message)]:
         value = getattr(message, name)
         write = _WRITERS.get(type(value))
@@ -230,7 +232,7 @@ def _write_entries(entries: tuple[Any, ...]) -> list[object]:
 
 _WRITERS: dict[type, Callable[[Any], object]] = {
     Role: lambda role: role.value,
-    Version: list,
+    RecordVersion: list,
     tuple: _write_entries,
 }
 """By the type of a value that JSON does not have."""
@@ -249,10 +251,10 @@ def decode(kind: str, members: Mapping[str, object]) -> Message:
     return shape(**json_fields.read_members(members, "", readers=readers, needed=readers))
 
 
-def _version(value: object, name: str) -> Version:
+def _version(value: object, name: str) -> RecordVersion:
     # Unpacking raises ValueError too, if there are not two numbers.
     term, op = json_fields.read_list(value, name)
-    return Version(json_fields.read_int(term, name), json_fields.read_int(op, name))
+    return RecordVersion(json_fields.read_int(term, name), json_fields.read_int(op, name))
 
 
 _READERS: dict[object, json_fields.Reader] = {
@@ -260,7 +262,7 @@ _READERS: dict[object, json_fields.Reader] = {
     int: json_fields.read_int,
     float: json_fields.read_number,
     bool: json_fields.read_bool,
-    Version: _version,
+    RecordVersion: _version,
     Role: lambda value, _name: Role(value),
     Role | None: lambda value, _name: None if value is None else Role(value),
     Lineage: lambda value, name: tuple(
@@ -272,7 +274,9 @@ _READERS: dict[object, json_fields.Reader] = {
 """By the type of a member."""
 
 _SHAPES: dict[tuple[str, bool], type[Message]] = {
-    (shape.kind, union is Reply): shape for union in (Ask, Reply) for shape in get_args(union)
+    (shape.kind, union is PeerResponse): shape
+    for union in (PeerRequest, PeerResponse)
+    for shape in get_args(union)
 }
 """By kind, and whether it is a reply."""
 

@@ -4,5 +4,5 @@ from __future__ import annotations
 
 from palserver.model.roles import Role
 
-OTHER_ROLES = {role: tuple(other for other in Role if other is not role) for role in Role}
+PEER_ROLES = {role: tuple(other for other in Role if other is not role) for role in Role}
 """For each role, the two other roles, in order."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.lineage import Lineage
-from palserver.model.seats import FRESH, DeadId, Record, Version
+from palserver.model.seats import INITIAL_VERSION, CheckoutTombstone, Record, RecordVersion
 
 LogEntry = AppendRecords | AppendPiece | AdoptPieces
 
 
-class TableLog:
+class TableLogReplayer:
     """The state after the entries so far.
 
     Attributes:
@@ -21,13 +21,13 @@ class TableLog:
     def __init__(self) -> None:
         self.records: dict[object, Record] = {}
         self.lineage: Lineage = ()
-        self.logged = 0
+        self.log_record_count = 0
         self._pieces: list[Record] = []
-        self._since: Version = FRESH
+        self._since: RecordVersion = INITIAL_VERSION
 
     def apply(self, entry: LogEntry) -> None:
         """Continue with the next entry."""
-        self.logged += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
+        self.log_record_count += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
         if isinstance(entry, AppendRecords):
             self.lineage = entry.lineage
             self._put(entry.records)
@@ -47,7 +47,11 @@ class TableLog:
     def _put(self, records: tuple[Record, ...] | list[Record]) -> None:
         known = self.records
         for record in records:
-            key = record.id if isinstance(record, DeadId) else (record.feature, record.index)
+            key = (
+                record.id
+                if isinstance(record, CheckoutTombstone)
+                else (record.feature, record.index)
+            )
             old = known.get(key)
             if old is None or old.version < record.version:
                 known[key] = record

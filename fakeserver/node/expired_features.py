@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from palserver.licensing.handlers.checkouts import Checkouts, refuse_expired
-from palserver.licensing.term_state import TermState
-from palserver.model.license_lines import Span
-from palserver.model.problems import Outcome
+from palserver.licensing.handlers.checkouts import CheckoutHandler, license_expired_error
+from palserver.licensing.term_state import MasterTermState
+from palserver.model.license_lines import SeatSpan
+from palserver.model.problems import ApiResponse
 from palserver.model.requests import Checkout
 
 
-class CheckoutsWithExpired(Checkouts):
+class ExpiredFeatureCheckoutHandler(CheckoutHandler):
     """Denies new checkouts of the ``expired`` features, whatever their license says."""
 
-    def __init__(self, state: TermState, expired: frozenset[str]) -> None:
+    def __init__(self, state: MasterTermState, expired: frozenset[str]) -> None:
         super().__init__(state)
         self._expired = expired
 
-    def _eligible_seats(self, request: Checkout, wall_s: float) -> dict[str, list[Span]] | Outcome:
+    def _eligible_seats(
+        self, request: Checkout, wall_s: float
+    ) -> dict[str, list[SeatSpan]] | ApiResponse:
         if request.feature in self._expired:
-            return refuse_expired(request.feature)
+            return license_expired_error(request.feature)
         return super()._eligible_seats(request, wall_s)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from fakeserver.model import events
-from palserver.model.problems import problem
+from palserver.model.problems import problem_response
 from palserver.model.requests import ClientCall, Status
 from palserver.model.timing import NEVER
 
@@ -21,7 +21,7 @@ class InactiveNode:
         self.wake_at = NEVER
         inactive = {"state": "no_quorum", "quorum": False, "master": None}
         self._status = {**status, **inactive, "detail": why}
-        self._refusal = problem("no-quorum", why, master=None, retry_after_s=retry_s)
+        self._refusal = problem_response("no-quorum", why, master=None, retry_after_s=retry_s)
         self._answers = status["seq"]
 
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
@@ -33,7 +33,7 @@ class InactiveNode:
                 body = self._status | {"seq": self._answers}
                 return (events.Answer(token=event.token, status=200, body=body),)
             case ClientCall():
-                body = node_info(self._status) | dict(self._refusal.body)
+                body = extract_node_info(self._status) | dict(self._refusal.body)
                 return (events.Answer(token=event.token, status=self._refusal.status, body=body),)
             case events.ClientCalls():
                 return tuple([effect for call in event.calls for effect in self.handle(call, now)])
@@ -43,6 +43,6 @@ class InactiveNode:
                 return ()
 
 
-def node_info(status: Mapping[str, object]) -> dict[str, object]:
+def extract_node_info(status: Mapping[str, object]) -> dict[str, object]:
     """Return the part of a node's status that every reply contains."""
     return {name: status[name] for name in ("node", "role", "cluster", "term")}

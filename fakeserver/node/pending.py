@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import heapq
 
-from palserver.licensing.decision import Decision
+from palserver.licensing.decision import RequestDecision
 from palserver.model.timing import NEVER
 
 
-class UnackedReplies:
+class UncommittedResponseQueue:
     """Decisions that wait for a second node's acknowledgement (E4).
 
     Attributes:
@@ -16,34 +16,34 @@ class UnackedReplies:
     """
 
     def __init__(self) -> None:
-        self.waiting: dict[int, tuple[float, Decision]] = {}
+        self.waiting: dict[int, tuple[float, RequestDecision]] = {}
         self._disconnected: set[int] = set()
         self._by_op: list[tuple[int, int]] = []
 
     @property
-    def next_end(self) -> float:
+    def next_deadline(self) -> float:
         """When the oldest one has waited for too long."""
         for until, _ in self.waiting.values():
             return until
         return NEVER
 
-    def add(self, token: int, decision: Decision, until: float) -> None:
+    def add(self, token: int, decision: RequestDecision, until: float) -> None:
         """Hold a reply back until its operation is on two nodes, or until a deadline."""
         self.waiting[token] = (until, decision)
-        heapq.heappush(self._by_op, (decision.needs_op, token))
+        heapq.heappush(self._by_op, (decision.required_write, token))
 
-    def drop(self, token: int) -> None:
+    def mark_disconnected(self, token: int) -> None:
         """Note that a client disconnected. What was decided for it stands, and is still logged."""
         if token in self.waiting:
             self._disconnected.add(token)
 
-    def take_confirmed(self, committed: int) -> list[tuple[int | None, Decision]]:
+    def pop_committed(self, committed: int) -> list[tuple[int | None, RequestDecision]]:
         """Remove the decisions whose operation is on two nodes.
 
         Returns:
             Token and decision; None for the token of a client that disconnected.
         """
-        confirmed: list[tuple[int | None, Decision]] = []
+        confirmed: list[tuple[int | None, RequestDecision]] = []
         while self._by_op and self._by_op[0][0] <= committed:
             _, token = heapq.heappop(self._by_op)
             if token in self.waiting:
@@ -52,7 +52,7 @@ class UnackedReplies:
                 self._disconnected.discard(token)
         return confirmed
 
-    def take_overdue(self, now: float) -> list[int]:
+    def pop_timed_out(self, now: float) -> list[int]:
         """Remove the decisions that were not acknowledged in time, and return their tokens."""
         overdue = []
         for token, (until, _) in self.waiting.items():
@@ -64,7 +64,7 @@ class UnackedReplies:
             self._disconnected.discard(token)
         return overdue
 
-    def take_all(self) -> tuple[int, ...]:
+    def pop_all(self) -> tuple[int, ...]:
         """Remove all: the mastership is lost, and none of these replies may leave (G4)."""
         tokens = tuple(self.waiting)
         self.waiting.clear()

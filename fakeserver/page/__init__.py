@@ -14,13 +14,13 @@ from importlib.resources import files
 
 
 @cache
-def content() -> bytes:
+def read_html() -> bytes:
     """Return the HTML file."""
     return files(__name__).joinpath("index.html").read_bytes()
 
 
 @cache
-def policy() -> str:
+def content_security_policy() -> str:
     """Return the Content-Security-Policy of the page."""
     return "; ".join(
         [
@@ -40,5 +40,5 @@ def policy() -> str:
 
 def _hash(element: str) -> str:
     """Return the hash of the text in the only element of this name."""
-    (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), content(), re.DOTALL)
+    (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), read_html(), re.DOTALL)
     return f"'sha256-{b64encode(sha256(text).digest()).decode('ascii')}'"

@@ -7,12 +7,12 @@ from datetime import datetime
 from itertools import combinations
 from typing import Any
 
-from fakeserver.fake_node import FakeNode, newest_master
-from fakeserver.faults.behavior import peer_filter
+from fakeserver.fake_node import FakeNode, find_newest_master
+from fakeserver.faults.behavior import build_peer_filter
 from fakeserver.faults.catalog import to_json
 from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
-from palserver.licensing.handlers.usage_report import POSITIONS
+from palserver.licensing.handlers.usage_report import POSITIONS_PER_FEATURE
 from palserver.model.roles import Role
 
 LOOK_LIMIT_S = 0.25  # a node may be frozen after it was asked, and the others wait for it
@@ -21,8 +21,8 @@ HOLDERS_PER_PAGE = 50  # few enough to read on one screen
 POOL_MEMBERS = ("feature", "total", "in_use", "reserved", "queued")
 
 
-def node_state(
-    node: FakeNode, status: Mapping[str, Any] | None, *, asked_s: float
+def describe_node(
+    node: FakeNode, status: Mapping[str, Any] | None, *, requested_at_s: float
 ) -> dict[str, Any]:
     """Return the state of a node.
 
@@ -38,25 +38,27 @@ def node_state(
         "state": status.get("state") or ("frozen" if node.is_running else "down"),
         "term": status.get("term"),
         "pid": node.pid,
-        "clock_ahead_s": _clock_ahead_s(status, asked_s),
+        "clock_ahead_s": _clock_ahead_s(status, requested_at_s),
         "faults": [to_json(each) for each in node.faults],
         # Why it ended by itself. The reason is in the last line.
         "last_words": "" if node.is_running else node.last_words.rpartition("\n")[2],
     }
 
 
-def look(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | None]:
+def read_cluster_state(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | None]:
     """Return the state of all nodes and links, and the node that serves."""
     asked_s = wall_s()
     requests = [
         (node, node.looking_inside("/v1/status", timeout=LOOK_LIMIT_S)) for node in triad.nodes
     ]
     statuses = {node: find() for node, find in requests}
-    master = newest_master(statuses)
+    master = find_newest_master(statuses)
     state = {
         "servername": triad.servername,
         "master": None if master is None else master.role,
-        "nodes": [node_state(node, status, asked_s=asked_s) for node, status in statuses.items()],
+        "nodes": [
+            describe_node(node, status, requested_at_s=asked_s) for node, status in statuses.items()
+        ],
         "links": [
             {"ends": [a.role, b.role], "state": _link_state(a, b)}
             for a, b in combinations(triad.nodes, 2)
@@ -65,7 +67,7 @@ def look(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | None]:
     return state, master
 
 
-def pools(master: FakeNode) -> list[dict[str, Any]] | None:
+def read_pools(master: FakeNode) -> list[dict[str, Any]] | None:
     """Return how many seats of each pool are in use, without their holders. None if unknown."""
     usage = master.inside("/v1/usage") or {}
     if "features" not in usage:
@@ -86,7 +88,7 @@ def _link_state(a: FakeNode, b: FakeNode) -> str:
     """Return whether messages pass between two nodes, as far as processes and faults decide it."""
     if any(node.is_frozen or not node.is_running for node in (a, b)):
         return "down"
-    of_a, of_b = (peer_filter([fault.behavior() for fault in node.faults]) for node in (a, b))
+    of_a, of_b = (build_peer_filter([fault.behavior() for fault in node.faults]) for node in (a, b))
     lost = (
         Role(b.role) in of_a.lost_to or Role(a.role) in of_b.lost_from,
         Role(a.role) in of_b.lost_to or Role(b.role) in of_a.lost_from,
@@ -96,7 +98,7 @@ def _link_state(a: FakeNode, b: FakeNode) -> str:
     return "slow" if of_a.delay or of_b.delay else "connected"
 
 
-def holders(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
+def read_holders_page(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
     """Return some of the holders of a feature, and the first ones in its queue.
 
     Args:
@@ -106,8 +108,8 @@ def holders(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
     """
     if feature not in triad.features:
         raise ValueError(f"There is no feature {feature!r:.60}.")
-    begin = POSITIONS * list(triad.features).index(feature)
-    end = begin + POSITIONS
+    begin = POSITIONS_PER_FEATURE * list(triad.features).index(feature)
+    end = begin + POSITIONS_PER_FEATURE
     position, _, skipped = (after or f"{begin}.0").partition(".")
     usage = triad.usage_page(int(position))
     pool = _pool(usage, feature)

@@ -23,8 +23,8 @@ from fakeserver.runtime.log_follower import LogFollower
 from fakeserver.triad import FakeTriad
 from palclient.platforms.clock import monotonic
 
-STREAMS_LIMIT = 4  # a browser has six connections to a server, and needs some for commands
-UNSENT_LIMIT = 64  # enough for a few seconds of a failover under load
+MAX_STREAMS = 4  # a browser has six connections to a server, and needs some for commands
+MAX_UNSENT_MESSAGES = 64  # enough for a few seconds of a failover under load
 ENTRIES_LIMIT = 200  # entries of each kind, kept for new pages and sent at once
 JOURNAL_POLL_S = 0.02  # a person notices 0.1 s
 STATUS_POLL_S = 0.1  # not every change of a state is in the journal
@@ -36,11 +36,11 @@ SEAT_PREFIXES = ("OUT:", "IN:", "DENIED:", "QUEUED:", "DEQUEUED:")
 """How entries about seats begin."""
 
 
-class Stream:
+class EventStream:
     """What one page is sent: server-sent events, until it is dropped."""
 
     def __init__(self) -> None:
-        self._messages: queue.Queue[bytes] = queue.Queue(UNSENT_LIMIT)
+        self._messages: queue.Queue[bytes] = queue.Queue(MAX_UNSENT_MESSAGES)
         self.is_new = True
         self.is_dropped = False
 
@@ -64,12 +64,12 @@ class Stream:
         self.put(b"")
 
 
-class Updates:
+class DashboardBroadcaster:
     """Tells the open pages what happens to ``triad``, between ``start`` and ``close``."""
 
     def __init__(self, triad: FakeTriad) -> None:
         self._triad = triad
-        self._streams: list[Stream] = []
+        self._streams: list[EventStream] = []
         self._lock = Lock()
         self._wake = Event()
         self.was_opened = Event()
@@ -95,10 +95,10 @@ class Updates:
             stream.drop()
 
     @contextmanager
-    def stream(self) -> Iterator[Stream | None]:
+    def subscribe(self) -> Iterator[EventStream | None]:
         """Return the stream for a new page; None if too many are open."""
         with self._lock:
-            stream = None if len(self._streams) >= STREAMS_LIMIT or self._is_closed else Stream()
+            stream = None if len(self._streams) >= MAX_STREAMS or self._is_closed else EventStream()
             if stream is not None:
                 self._streams.append(stream)
                 self._wake.set()
@@ -119,7 +119,7 @@ class Updates:
             # Without pages, it waits for the first one.
             self._wake.wait(JOURNAL_POLL_S if streams else None)
 
-    def _send_changes(self, streams: tuple[Stream, ...]) -> None:
+    def _send_changes(self, streams: tuple[EventStream, ...]) -> None:
         """Look at the triad, and send what has changed."""
         if self._follower is None:
             self._follower = self._triad.follow()
@@ -141,7 +141,9 @@ class Updates:
             self._send(new, history, self._state)
             self.was_opened.set()
 
-    def _send(self, streams: list[Stream], entries: list[Entry], state: dict[str, Any]) -> None:
+    def _send(
+        self, streams: list[EventStream], entries: list[Entry], state: dict[str, Any]
+    ) -> None:
         assert self._follower is not None
         epoch_s, since_s = wall_epoch_s(), self._follower.since_s()
         body = {
@@ -165,7 +167,7 @@ class Updates:
         if self._state and not has_new_entries and now_s < self._looked_s + STATUS_POLL_S:
             return {}
         self._looked_s = now_s
-        state, master = snapshot.look(self._triad)
+        state, master = snapshot.read_cluster_state(self._triad)
         if master is not None:
             state |= self._read_pools(master, now_s)
         changed = {name: new for name, new in state.items() if new != self._state.get(name)}
@@ -177,7 +179,7 @@ class Updates:
         is_due = self._has_old_pools or now_s >= self._usage_read_s + USAGE_POLL_S
         if not is_due or now_s < self._usage_due_s:
             return {}
-        pools = snapshot.pools(master)
+        pools = snapshot.read_pools(master)
         self._usage_read_s = monotonic()
         self._usage_due_s = self._usage_read_s + (self._usage_read_s - now_s) / USAGE_SHARE
         self._has_old_pools = pools is None

@@ -8,51 +8,55 @@ from hashlib import sha256
 from pathlib import Path
 
 from fakeserver.faults.behavior import Signing, Tls
-from fakeserver.http.guard import NodeGuard, new_signer
-from fakeserver.model.config import Settings
+from fakeserver.http.guard import NodeRequestGuard, create_signer
+from fakeserver.model.config import NodeSettings
 from fakeserver.model.errors import FakeTriadError
 from palclient.errors import ConfigError
 from palclient.text.lexical import normalize_host
 from palclient.text.pem import load_ca_file
-from palserver.wire.guard import Signer, digest_key
+from palserver.wire.guard import ResponseSigner, hash_access_key
 
 # Otherwise OpenSSL asks for it on the terminal, and a service waits forever.
 NO_PASSWORD = ""
 HANDSHAKE_TURNS = 3
 
 
-def issued_file(settings: Settings, change: Signing | Tls) -> Path:
+def fault_credential_path(settings: NodeSettings, change: Signing | Tls) -> Path:
     """Return where the owner of the triad puts the license or certificate that a fault needs."""
     return Path(f"{settings.folder}-{sha256(repr(change).encode()).hexdigest()[:16]}")
 
 
-def guard_of(settings: Settings, signing: Signing | None = None) -> NodeGuard:
+def build_guard(settings: NodeSettings, signing: Signing | None = None) -> NodeRequestGuard:
     """Return what the node's HTTP server checks and signs. A fault can pass ``signing``."""
     own, signer = settings.credentials, _signer(settings, signing or Signing())
     hosts = frozenset([normalize_host(host) for host, _ in settings.triad])
     peers = hosts if own.ca_file and not own.secret else ()
     names = hosts.union(normalize_host(name) for name in settings.names)
-    keys = [digest_key(own.access_key.encode())] if own.access_key else []
-    return NodeGuard(secret=own.secret, peers=peers, names=names, signer=signer, access_keys=keys)
+    keys = [hash_access_key(own.access_key.encode())] if own.access_key else []
+    return NodeRequestGuard(
+        secret=own.secret, peers=peers, names=names, signer=signer, access_keys=keys
+    )
 
 
-def _signer(settings: Settings, signing: Signing) -> Signer | None:
+def _signer(settings: NodeSettings, signing: Signing) -> ResponseSigner | None:
     own = settings.credentials
     if not own.signing_key or not signing.is_enabled:
         return None
     text = own.license_text
     if signing.license_expiry:
-        text = issued_file(settings, signing).read_text("utf-8")
-    return new_signer(signing.key or own.signing_key, text, signing.subject)
+        text = fault_credential_path(settings, signing).read_text("utf-8")
+    return create_signer(signing.key or own.signing_key, text, signing.subject)
 
 
-def server_context(settings: Settings, tls: Tls | None = None) -> ssl.SSLContext | None:
+def create_server_tls_context(
+    settings: NodeSettings, tls: Tls | None = None
+) -> ssl.SSLContext | None:
     """Return the server's TLS context, or None for plain HTTP. A fault can pass ``tls``."""
     own = settings.credentials
     if not own.certificate or (tls and not tls.is_enabled):
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    certificate = issued_file(settings, tls) if tls else own.certificate
+    certificate = fault_credential_path(settings, tls) if tls else own.certificate
     context.load_cert_chain(certificate, own.key_file or None, NO_PASSWORD)
     if own.ca_file and not own.secret:
         # Clients need no certificate; the other nodes authenticate with theirs.
@@ -61,7 +65,7 @@ def server_context(settings: Settings, tls: Tls | None = None) -> ssl.SSLContext
     return context
 
 
-def peer_context(settings: Settings) -> ssl.SSLContext | None:
+def create_peer_tls_context(settings: NodeSettings) -> ssl.SSLContext | None:
     """Return the TLS context for the connections to other nodes."""
     own = settings.credentials
     if not own.certificate:
@@ -72,14 +76,14 @@ def peer_context(settings: Settings) -> ssl.SSLContext | None:
     return context
 
 
-def check_certificate(settings: Settings) -> None:
+def check_certificate(settings: NodeSettings) -> None:
     """Raise FakeTriadError if the other nodes would not accept the certificate of this one.
 
     The node performs a handshake with itself, so the error appears before the others are started.
     """
     own, host = settings.credentials, settings.address[0]
     try:
-        server, peer = server_context(settings), peer_context(settings)
+        server, peer = create_server_tls_context(settings), create_peer_tls_context(settings)
         if server is None or peer is None:
             return
         to_server, to_peer = ssl.MemoryBIO(), ssl.MemoryBIO()

@@ -25,7 +25,7 @@ def wall_epoch_s() -> float:
 
 
 @cache
-def boot_name() -> str:
+def boot_id() -> str:
     """Return the kernel's id of the current boot, or else the time at which the clock was 0."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
@@ -34,7 +34,7 @@ def boot_name() -> str:
 
 
 def is_same_boot(name: str, other: str) -> bool:
-    """Whether two ``boot_name`` are from the same boot. If in doubt, they are not (E2)."""
+    """Whether two ``boot_id`` are from the same boot. If in doubt, they are not (E2)."""
     if name.isdecimal() and other.isdecimal():
         # The wall clock is corrected in small steps, and no machine boots twice within five
         # seconds.
@@ -42,7 +42,7 @@ def is_same_boot(name: str, other: str) -> bool:
     return name == other
 
 
-class Clock:
+class NodeClock:
     """A node's own clock: ``now_s``, unless a test changes its rate (F)."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Clock:
         """Return the reading of this clock, in seconds."""
         return self._shown_s + (now_s() - self._began_s) * self._rate
 
-    def seconds_to(self, reading_s: float) -> float:
+    def seconds_until(self, reading_s: float) -> float:
         """Return the true seconds until the clock reaches this reading."""
         return (reading_s - self.now_s()) / self._rate
 

@@ -16,15 +16,15 @@ from fakeserver.faults.behavior import Signing, Tls
 from fakeserver.faults.catalog import from_json
 from fakeserver.faults.injector import FaultInjector
 from fakeserver.http.server import HttpServer
-from fakeserver.runtime.authentication import guard_of, server_context
+from fakeserver.runtime.authentication import build_guard, create_server_tls_context
 from fakeserver.runtime.node_runtime import NodeRuntime
 from palserver.model.requests import Usage
 from palserver.wire import codec
 
-STOP = "stop"
+STOP_COMMAND = "stop"
 
 
-class NodeCommands:
+class NodeCommandHandler:
     """Executes commands for one node, one at a time, on the node's event loop."""
 
     def __init__(self, server: HttpServer, runtime: NodeRuntime) -> None:
@@ -48,13 +48,13 @@ class NodeCommands:
             return
         self._faulty_credentials = (signing, tls)
         settings = self._runtime.settings
-        self._server.guard = guard_of(settings, signing)
-        self._server.tls = server_context(settings, tls)
+        self._server.guard = build_guard(settings, signing)
+        self._server.tls = create_server_tls_context(settings, tls)
         self._server.close_idle()
 
-    def take(self, line: str, send: Callable[[str], object]) -> None:
+    def submit(self, line: str, send: Callable[[str], object]) -> None:
         """Execute a command, and pass the reply to ``send``. ``stop`` has no reply."""
-        if line == STOP:
+        if line == STOP_COMMAND:
             self.driver.stop()
             return
         task = asyncio.create_task(self._answer(line, send), name="command")
@@ -80,7 +80,7 @@ class NodeCommands:
         async with self._lock:
             match command["command"]:
                 case "play":
-                    await self.injector.play(from_json(command["fault"]))
+                    await self.injector.inject(from_json(command["fault"]))
                 case "heal":
                     await self.injector.heal(command.get("name"), command.get("detail", ""))
                 case "reload_options":
@@ -88,7 +88,7 @@ class NodeCommands:
                 case "look":
                     return {"body": await self._look(command["path"])}
                 case "suspend":  # first half of a reset
-                    await self.injector.forget()
+                    await self.injector.reset()
                     self._runtime.suspend("The triad is being reset.")
                     return {"term": self._runtime.disk.term}
                 case "reset":  # second half: restart in a term above all earlier ones
@@ -102,14 +102,14 @@ class NodeCommands:
     async def _look(self, path: str) -> dict[str, object] | None:
         """Return the node's own answer to a GET, without the effect of faults."""
         try:
-            call = codec.read_call(method="GET", path=path, headers=(), body=b"")
+            call = codec.decode_request(method="GET", path=path, headers=(), body=b"")
         except codec.Refused as refused:  # as for a client
             return self.driver.node_info() | refused.body()
         # Only the owner of the triad sees the ids of checkouts.
         request = call.request
         if isinstance(request, Usage):
             request = replace(request, shows_ids=True)
-        answer = await self.driver.ask(request)
+        answer = await self.driver.execute_request(request)
         return None if answer is None else dict(answer.body)
 
     async def _settle(self, limit_s: float) -> bool:
@@ -123,7 +123,7 @@ class NodeCommands:
             if self.driver.has_halted or is_settled():
                 changed.set()
 
-        self.driver.when_handled = check
+        self.driver.on_event_handled = check
         try:
             async with asyncio.timeout(limit_s):
                 # Its status is what counts. The cheap local check comes first.
@@ -133,5 +133,5 @@ class NodeCommands:
         except (TimeoutError, codec.Refused):  # or the node ended
             return False
         finally:
-            self.driver.when_handled = None
+            self.driver.on_event_handled = None
         return True

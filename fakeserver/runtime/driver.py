@@ -19,34 +19,34 @@ from typing import Any, Protocol
 
 from fakeserver.consensus.durable_state import BARRIER_OP
 from fakeserver.faults.behavior import PeerFilter
-from fakeserver.faults.failpoints import Finder
+from fakeserver.faults.failpoints import FailpointMatcher
 from fakeserver.http.server import Cancel, Respond
 from fakeserver.model import events, peer_messages
-from fakeserver.model.errors import EXIT_FAILED, EXIT_REFUSED
-from fakeserver.node.inactive import node_info
-from fakeserver.runtime.clock import Clock, now_s, wall_s
-from fakeserver.runtime.compaction import Compaction
-from fakeserver.runtime.journal import Recorder
-from fakeserver.runtime.peer_links import PeerLinks
-from fakeserver.runtime.storage import Storage
+from fakeserver.model.errors import EXIT_FAILED, EXIT_REJECTED
+from fakeserver.node.inactive import extract_node_info
+from fakeserver.runtime.clock import NodeClock, now_s, wall_s
+from fakeserver.runtime.compaction import LogCompactor
+from fakeserver.runtime.journal import NodeLogWriter
+from fakeserver.runtime.peer_links import PeerClientPool
+from fakeserver.runtime.storage import NodeStorage
 from palserver.model.requests import ClientCall, Request, Status
 from palserver.model.roles import Role
-from palserver.model.seats import FRESH, Version
+from palserver.model.seats import INITIAL_VERSION, RecordVersion
 from palserver.wire import codec
 
-LONGEST_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
-WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
+MAX_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
+MAX_WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
-SECOND_ACK_S = 0.005
+REDUNDANT_ACK_DELAY_S = 0.005
 """How long the tertiary's acknowledgement waits if it is the second one.
 
 No client needs it, and the tertiary gets the operations of this time in one message.
 """
 
-LOGS = frozenset({events.DebugLine, events.ReportLine, events.JournalLine})
-LAST = frozenset({events.Answer, events.PeerAnswer, events.PeerSend, events.Halt})
+LOGGING_EFFECTS = frozenset({events.DebugLine, events.ReportLine, events.JournalLine})
+OUTBOUND_EFFECTS = frozenset({events.Answer, events.PeerAnswer, events.PeerSend, events.Halt})
 """Effects that others notice. They follow all writes, so that the writes can be combined."""
 
 log = logging.getLogger("fakeserver")
@@ -62,7 +62,7 @@ class StateMachine(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class End:
+class NodeExitStatus:
     """Why a node has ended (empty after an orderly stop), and its exit code."""
 
     reason: str
@@ -84,40 +84,40 @@ class NodeDriver:
         self,
         node: StateMachine,
         *,
-        disk: Storage,
-        recorder: Recorder,
+        disk: NodeStorage,
+        recorder: NodeLogWriter,
         peers: Mapping[Role, tuple[str, int]],
         peer_timeout_s: float,
         peer_secret: str = "",
         peer_tls: ssl.SSLContext | None = None,
     ) -> None:
         self.filter = PeerFilter()
-        self.clock = Clock()
-        self.failpoint: tuple[str, Finder] | None = None
-        self.die: Callable[[], object] = _die_is_not_set
-        self.when_full: Callable[[OSError], object] | None = None
-        self.when_handled: Callable[[], object] | None = None
+        self.clock = NodeClock()
+        self.failpoint: tuple[str, FailpointMatcher] | None = None
+        self.crash: Callable[[], object] = _die_is_not_set
+        self.on_disk_full: Callable[[OSError], object] | None = None
+        self.on_event_handled: Callable[[], object] | None = None
         self._node = node
         self._disk = disk
         self._recorder = recorder
-        self._peers = PeerLinks(
+        self._peers = PeerClientPool(
             peers,
             timeout_s=peer_timeout_s,
             secret=peer_secret,
             tls=peer_tls,
             recorder=recorder,
-            deliver=self._deliver,
+            on_response=self._on_peer_response,
         )
         self._tokens = count(1)
-        self._asked: dict[int, Respond] = {}
-        self._arrived: dict[int, ClientCall] = {}
+        self._response_callbacks: dict[int, Respond] = {}
+        self._batch: dict[int, ClientCall] = {}
         self._peer_answers: dict[int, peer_messages.Message] = {}
-        self._acknowledged = FRESH
+        self._acknowledged = INITIAL_VERSION
         self._timer: asyncio.TimerHandle | None = None
-        self._compaction = Compaction(disk)
+        self._compaction = LogCompactor(disk)
         self._wall_epoch_s = wall_s() - now_s()
         self._last_info: dict[str, object] = {}
-        self._halted: asyncio.Future[End] = asyncio.get_running_loop().create_future()
+        self._halted: asyncio.Future[NodeExitStatus] = asyncio.get_running_loop().create_future()
         self._actions: dict[type[events.Effect], Callable[[Any], None]] = {
             events.Answer: self._answer,
             events.PeerSend: self._send,
@@ -129,11 +129,13 @@ class NodeDriver:
             events.CompactLog: self._compaction.start,
             events.DebugLine: lambda effect: recorder.debug(effect.text),
             events.ReportLine: lambda effect: recorder.report(effect.members, now_s()),
-            events.JournalLine: lambda effect: self.note(effect.name, effect.facts),
-            events.Halt: lambda effect: self.end(effect.reason, EXIT_REFUSED * bool(effect.reason)),
+            events.JournalLine: lambda effect: self.write_journal(effect.name, effect.facts),
+            events.Halt: lambda effect: self.halt(
+                effect.reason, EXIT_REJECTED * bool(effect.reason)
+            ),
         }
 
-    async def wait_halted(self) -> End:
+    async def wait_halted(self) -> NodeExitStatus:
         """Wait until the node has halted."""
         return await asyncio.shield(self._halted)
 
@@ -145,7 +147,7 @@ class NodeDriver:
     def handle(self, event: events.Event) -> None:
         """Pass an event to the node, and execute the effects."""
         epoch_s = wall_s() - now_s()
-        if abs(epoch_s - self._wall_epoch_s) > WALL_CLOCK_ERROR_S:
+        if abs(epoch_s - self._wall_epoch_s) > MAX_WALL_CLOCK_ERROR_S:
             # Many machines get the right time only after they have started their servers.
             self._wall_epoch_s = epoch_s
             self.handle(events.ClockSet(wall_epoch_s=epoch_s))
@@ -158,20 +160,20 @@ class NodeDriver:
             self._execute(effects)
         except OSError as error:
             # The disk is full or broken. Effects that depend on the write must not be executed.
-            if error.errno in DISK_FULL_ERRNOS and self.when_full is not None:
-                self.when_full(error)
+            if error.errno in DISK_FULL_ERRNOS and self.on_disk_full is not None:
+                self.on_disk_full(error)
             else:
-                self.end(f"The state cannot be written: {error}.", EXIT_FAILED)
+                self.halt(f"The state cannot be written: {error}.", EXIT_FAILED)
         # A defect of this package: a node in an unknown state must not grant seats.
         except Exception:
             log.exception("the node failed on event %r", event)
-            self.end("The node failed; this is a defect of the fake server.", EXIT_FAILED)
+            self.halt("The node failed; this is a defect of the fake server.", EXIT_FAILED)
         if self._halted.done():
             self._refuse_pending(_stopping())
         else:
             self._set_timer()
-        if self.when_handled is not None:
-            self.when_handled()
+        if self.on_event_handled is not None:
+            self.on_event_handled()
 
     def _execute(self, effects: Iterable[events.Effect]) -> None:
         """Write with as few calls as possible, then answer and send.
@@ -184,10 +186,10 @@ class NodeDriver:
         for effect in effects:
             if isinstance(effect, events.AppendRecords):
                 written.append(effect)
-            elif type(effect) in LAST:
+            elif type(effect) in OUTBOUND_EFFECTS:
                 last.append(effect)
             else:
-                if type(effect) not in LOGS:
+                if type(effect) not in LOGGING_EFFECTS:
                     self._append(written)
                 self._actions[type(effect)](effect)
         self._append(written)
@@ -207,32 +209,32 @@ class NodeDriver:
             effects.clear()
             self._disk.append(events.AppendRecords(records=records, lineage=lineage))
 
-    def replace(self, node: StateMachine, why: codec.Refused) -> None:
+    def replace_node(self, node: StateMachine, why: codec.Refused) -> None:
         """Continue with another node. Refuse pending requests, and drop pending messages."""
         self._node = node
         # Force a `ClockSet` event: the new node's configuration may have a stale epoch.
         self._wall_epoch_s = 0.0
-        self._peers.forget()
+        self._peers.discard_pending()
         self._refuse_pending(why)
         self.restart_timer()
 
-    def note(self, name: str, facts: Mapping[str, object]) -> None:
+    def write_journal(self, name: str, facts: Mapping[str, object]) -> None:
         """Add an entry to the journal."""
-        self._recorder.happened(name, facts, now_s())
+        self._recorder.write_journal(name, facts, now_s())
 
     def stop(self) -> None:
         """Stop the node gracefully."""
         self._last_info = self.node_info()
         self.handle(events.Stop())
 
-    def begin(self, call: ClientCall, respond: Respond) -> Cancel:
+    def submit(self, call: ClientCall, respond: Respond) -> Cancel:
         """See ``Endpoint.begin``."""
         self._refuse_when_halted()
         token = next(self._tokens)
-        self._asked[token] = respond
-        if not self._arrived:
+        self._response_callbacks[token] = respond
+        if not self._batch:
             asyncio.get_running_loop().call_soon(self._handle_arrived)
-        self._arrived[token] = ClientCall(
+        self._batch[token] = ClientCall(
             token=token, request=call.request, park_s=call.park_s, after_term=call.after_term
         )
         return partial(self._give_up, token)
@@ -242,18 +244,18 @@ class NodeDriver:
         if self.clock.now_s() >= self._node.wake_at:
             # A heartbeat must not wait until a hundred checkouts are decided.
             self.handle(events.Tick())
-        calls = tuple(self._arrived.values())
-        self._arrived.clear()
+        calls = tuple(self._batch.values())
+        self._batch.clear()
         if len(calls) == 1:
             self.handle(calls[0])
         elif calls:
             self.handle(events.ClientCalls(calls=calls))
 
-    async def ask(self, request: Request) -> events.Answer | None:
+    async def execute_request(self, request: Request) -> events.Answer | None:
         """Answer a request of this process, or return None if the node halts or is reset."""
         answered = asyncio.get_running_loop().create_future()
         try:
-            give_up = self.begin(ClientCall(request=request), answered.set_result)
+            give_up = self.submit(ClientCall(request=request), answered.set_result)
         except codec.Refused:
             return None
         try:
@@ -263,11 +265,11 @@ class NodeDriver:
         return answer if isinstance(answer, events.Answer) else None
 
     def _give_up(self, token: int) -> None:
-        is_waiting = self._asked.pop(token, None) is not None
-        if self._arrived.pop(token, None) is None and is_waiting:
+        is_waiting = self._response_callbacks.pop(token, None) is not None
+        if self._batch.pop(token, None) is None and is_waiting:
             self.handle(events.ClientGone(token=token))
 
-    def call_peer(self, message: peer_messages.Message) -> peer_messages.Message:
+    def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
         """Return the node's reply to a peer's message. Raises Refused if either is lost."""
         self._refuse_when_halted()
         reply = None
@@ -284,23 +286,23 @@ class NodeDriver:
         """Return the members that every reply contains."""
         if self._halted.done():
             return self._last_info
-        return node_info(self.status())
+        return extract_node_info(self.status())
 
     def status(self) -> Mapping[str, object]:
         """Return the status of the node. Raises Refused if the node has halted."""
         self._refuse_when_halted()
         token = next(self._tokens)
         answers: list[events.Answer | codec.Refused] = []
-        self._asked[token] = answers.append
+        self._response_callbacks[token] = answers.append
         self.handle(ClientCall(token=token, request=Status()))
         if isinstance(answers[0], codec.Refused):
             raise answers[0]
         return answers[0].body
 
-    def cut_off(self) -> None:
+    def abort(self) -> None:
         """Stop all activity and output at once, as if the process had been killed."""
-        self._asked.clear()
-        self.end("killed", EXIT_FAILED)
+        self._response_callbacks.clear()
+        self.halt("killed", EXIT_FAILED)
         self._release()
 
     async def close(self) -> None:
@@ -318,9 +320,9 @@ class NodeDriver:
 
     def _refuse_pending(self, why: codec.Refused) -> None:
         """Refuse all pending requests."""
-        self._arrived.clear()
-        while self._asked:
-            self._asked.popitem()[1](why)
+        self._batch.clear()
+        while self._response_callbacks:
+            self._response_callbacks.popitem()[1](why)
 
     def _stop_at_failpoint(
         self, event: events.Event, effects: tuple[events.Effect, ...]
@@ -333,8 +335,8 @@ class NodeDriver:
             return effects
         self._execute(effects[:index])
         self.failpoint = None
-        self.note("failpoint", {"place": name})
-        self.die()
+        self.write_journal("failpoint", {"place": name})
+        self.crash()
         return ()
 
     def _refuse_when_halted(self) -> None:
@@ -344,7 +346,7 @@ class NodeDriver:
     # --- effects ----------------------------------------------------------------------------------
 
     def _answer(self, effect: events.Answer) -> None:
-        respond = self._asked.pop(effect.token, None)
+        respond = self._response_callbacks.pop(effect.token, None)
         if respond is not None:
             respond(effect)
 
@@ -355,9 +357,9 @@ class NodeDriver:
         if effect.to not in self.filter.lost_to:
             self._peers.send(effect, self.filter.delay)
 
-    def _deliver(self, kind: str, body: bytes) -> None:
+    def _on_peer_response(self, kind: str, body: bytes) -> None:
         try:
-            message = peer_messages.decode(kind, codec.read_object(body))
+            message = peer_messages.decode(kind, codec.decode_json_object(body))
         except (ValueError, codec.Refused) as error:
             log.warning("ignored an unreadable reply to a %s message: %s", kind, error)
             return
@@ -365,13 +367,13 @@ class NodeDriver:
             return
         reply = events.PeerReply(message=message)
         is_second = False
-        if isinstance(message, peer_messages.AppendReply) and message.accepted:
-            version = Version(message.term, message.op)
+        if isinstance(message, peer_messages.AppendResponse) and message.accepted:
+            version = RecordVersion(message.term, message.op)
             is_second = version <= self._acknowledged and message.op > BARRIER_OP
             self._acknowledged = max(self._acknowledged, version)
         if is_second and message.sender is Role.TERTIARY:
             loop = asyncio.get_running_loop()
-            loop.call_later(SECOND_ACK_S, self._handle_late, self._node, reply)
+            loop.call_later(REDUNDANT_ACK_DELAY_S, self._handle_late, self._node, reply)
         else:
             self.handle(reply)
 
@@ -379,10 +381,10 @@ class NodeDriver:
         if node is self._node:
             self.handle(reply)
 
-    def end(self, reason: str, exit_code: int) -> None:
+    def halt(self, reason: str, exit_code: int) -> None:
         """Halt, for this reason."""
         if not self._halted.done():
-            self._halted.set_result(End(reason=reason, exit_code=exit_code))
+            self._halted.set_result(NodeExitStatus(reason=reason, exit_code=exit_code))
 
     # --- time -------------------------------------------------------------------------------------
 
@@ -398,7 +400,7 @@ class NodeDriver:
         self._set_timer()
 
     def _set_timer(self) -> None:
-        delay_s = min(max(self.clock.seconds_to(self._node.wake_at), 0.0), LONGEST_SLEEP_S)
+        delay_s = min(max(self.clock.seconds_until(self._node.wake_at), 0.0), MAX_SLEEP_S)
         loop = asyncio.get_running_loop()
         due = loop.time() + delay_s
         if self._timer is not None:
@@ -410,8 +412,8 @@ class NodeDriver:
     def _on_timer(self) -> None:
         self._timer = None
         # Only a master has a debug log (T6). The next event writes the line.
-        if self._recorder.is_date_due() and self._is_master():
-            self._recorder.add_date()
+        if self._recorder.is_timestamp_due() and self._is_master():
+            self._recorder.add_timestamp()
         if self.clock.now_s() >= self._node.wake_at:
             self.handle(events.Tick())
         else:

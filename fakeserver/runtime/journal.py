@@ -15,15 +15,15 @@ from typing import Any
 from fakeserver.model.config import DEFAULT_VENDOR
 from fakeserver.runtime.clock import wall_s
 from palserver.model.json_fields import to_json
-from palserver.model.problems import utc_second_text
+from palserver.model.problems import format_utc_seconds
 from palserver.model.timing import NEVER
 
-DEBUG_LOG = "debug.log"
-REPORT_LOG = "report.jsonl"
-JOURNAL = "journal.jsonl"
+DEBUG_LOG_FILE = "debug.log"
+REPORT_LOG_FILE = "report.jsonl"
+JOURNAL_FILE = "journal.jsonl"
 
 # After this much silence, the debug log repeats the date.
-SILENCE_S = 3600
+TIMESTAMP_INTERVAL_S = 3600
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +60,7 @@ class Journal:
         return "\n".join(map(str, self.entries))
 
 
-class Recorder:
+class NodeLogWriter:
     """Writes the debug log (T14), report log and journal of one node.
 
     The lines of both logs are written by ``flush``, an entry of the journal at once.
@@ -73,9 +73,9 @@ class Recorder:
     ) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         # All three stay open until ``close``.
-        self._log = open(folder / DEBUG_LOG, "ab", buffering=0)  # noqa: SIM115
-        self._report = open(folder / REPORT_LOG, "ab", buffering=0)  # noqa: SIM115
-        self._journal = open(folder / JOURNAL, "ab", buffering=0)  # noqa: SIM115
+        self._log = open(folder / DEBUG_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
+        self._report = open(folder / REPORT_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
+        self._journal = open(folder / JOURNAL_FILE, "ab", buffering=0)  # noqa: SIM115
         self._wall_s, self._daemon = wall_s, daemon
         # The time of the last line of the debug log.
         self._logged_s, self._day, self._time = 0, "", ""
@@ -94,14 +94,14 @@ class Recorder:
             self._set_time(second)
         self._log_lines.append(f"{self._time} ({self._daemon}) {text}\n")
 
-    def is_date_due(self) -> bool:
+    def is_timestamp_due(self) -> bool:
         """Whether the debug log needs the date before its next line. Returns True only once."""
         is_due = self._wall_s() >= self._date_due_s
         if is_due:
             self._date_due_s = NEVER
         return is_due
 
-    def add_date(self) -> None:
+    def add_timestamp(self) -> None:
         """Add a line with the date to the debug log."""
         self._day = ""
         self._set_time(int(self._wall_s()))
@@ -110,16 +110,16 @@ class Recorder:
         """Set the time of the next lines, and add the date if they need it."""
         at = datetime.fromtimestamp(second, UTC).astimezone()
         day, self._time = f"{at.month}/{at.day}/{at.year}", f"{at:%H:%M:%S}"
-        if day != self._day or second - self._logged_s > SILENCE_S:
+        if day != self._day or second - self._logged_s > TIMESTAMP_INTERVAL_S:
             self._log_lines.append(f"{self._time} ({self._daemon}) TIMESTAMP {day}\n")
         self._logged_s, self._day = second, day
         tomorrow = at.replace(hour=0, minute=0, second=0, tzinfo=None) + timedelta(days=1)
-        self._date_due_s = min(tomorrow.timestamp(), second + SILENCE_S)
+        self._date_due_s = min(tomorrow.timestamp(), second + TIMESTAMP_INTERVAL_S)
 
     def report(self, members: Mapping[str, object], at_s: float) -> None:
         """Add a JSON object to the report log, with date and time (RFC 3339, UTC) first."""
         dated = {"at": self._date(), "at_s": round(at_s * 1e6) / 1e6, **members}
-        self._report_lines.append(f"{to_json(dated, is_spaced=True)}\n")
+        self._report_lines.append(f"{to_json(dated, spaced=True)}\n")
 
     def flush(self) -> None:
         """Write the new lines of both logs, those of each log in one piece."""
@@ -130,7 +130,7 @@ class Recorder:
             lines, self._report_lines = self._report_lines, []
             self._report.write("".join(lines).encode())
 
-    def happened(self, name: str, facts: Mapping[str, object], at_s: float) -> None:
+    def write_journal(self, name: str, facts: Mapping[str, object], at_s: float) -> None:
         """Write an entry to the journal. Facts that JSON cannot encode are written as ``str``."""
         line = json.dumps({"at_s": round(at_s, 6), "name": name, "facts": facts}, default=str)
         self._journal.write(f"{line}\n".encode())
@@ -144,25 +144,25 @@ class Recorder:
     def _date(self) -> str:
         now = self._wall_s()
         second = int(now)
-        return f"{utc_second_text(second)}.{int((now - second) * 1e6):06d}Z"
+        return f"{format_utc_seconds(second)}.{int((now - second) * 1e6):06d}Z"
 
 
 def read_entries(folder: Path, *, node: str) -> list[Entry]:
-    """Return the entries that the ``Recorder`` of ``folder`` has written so far."""
-    return [Entry(node=node, **json.loads(line)) for line in _whole_lines(folder / JOURNAL)]
+    """Return the entries that the ``NodeLogWriter`` of ``folder`` has written so far."""
+    return [Entry(node=node, **json.loads(line)) for line in _whole_lines(folder / JOURNAL_FILE)]
 
 
 def read_log_lines(folder: Path) -> tuple[str, ...]:
     """Return the lines of the debug log so far, without line ends."""
-    return tuple(_whole_lines(folder / DEBUG_LOG))
+    return tuple(_whole_lines(folder / DEBUG_LOG_FILE))
 
 
 def read_report(folder: Path) -> tuple[dict[str, Any], ...]:
     """Return the entries of the report log so far."""
-    return tuple(json.loads(line) for line in _whole_lines(folder / REPORT_LOG))
+    return tuple(json.loads(line) for line in _whole_lines(folder / REPORT_LOG_FILE))
 
 
-def merged(parts: Iterable[Iterable[Entry]]) -> Journal:
+def merge_journals(parts: Iterable[Iterable[Entry]]) -> Journal:
     """Merge journals by the common clock. Entries of the same time keep the order of ``parts``."""
     entries = [entry for part in parts for entry in part]
     return Journal(entries=tuple(sorted(entries, key=lambda entry: entry.at_s)))

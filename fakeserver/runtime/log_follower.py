@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from fakeserver.runtime.journal import JOURNAL, REPORT_LOG, Entry
+from fakeserver.runtime.journal import JOURNAL_FILE, REPORT_LOG_FILE, Entry
 
-READ_LIMIT_BYTES = 64 * 1024  # per file and call: a few hundred lines
+MAX_READ_BYTES = 64 * 1024  # per file and call: a few hundred lines
 
 
-class GrowingFile:
+class FileTailer:
     """Reads the lines appended to a file since the last call; if there are many, the latest."""
 
     def __init__(self, path: Path) -> None:
@@ -25,10 +25,10 @@ class GrowingFile:
             size = self._path.stat().st_size
             if size == self._position:
                 return []
-            begin = max(self._position, size - READ_LIMIT_BYTES)
+            begin = max(self._position, size - MAX_READ_BYTES)
             with open(self._path, "rb") as file:
                 file.seek(begin)
-                content = file.read(READ_LIMIT_BYTES)
+                content = file.read(MAX_READ_BYTES)
         except FileNotFoundError:
             return []
         complete, newline, _ = content.rpartition(b"\n")
@@ -54,8 +54,8 @@ class LogFollower:
         commands: Sequence[Entry],
         since_s: Callable[[], float],
     ) -> None:
-        self._journals = {role: GrowingFile(path / JOURNAL) for role, path in folders.items()}
-        self._logs = {role: GrowingFile(path / REPORT_LOG) for role, path in folders.items()}
+        self._journals = {role: FileTailer(path / JOURNAL_FILE) for role, path in folders.items()}
+        self._logs = {role: FileTailer(path / REPORT_LOG_FILE) for role, path in folders.items()}
         self._commands = commands
         self._command_count = 0
         self.since_s = since_s

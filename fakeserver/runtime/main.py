@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from functools import partial
 
 from fakeserver.faults.behavior import Fault
-from fakeserver.model.config import Settings
-from fakeserver.model.errors import EXIT_REFUSED, FakeTriadError
-from fakeserver.runtime.commands import NodeCommands
-from fakeserver.runtime.parent_link import ParentGone, die_with_parent, watch_commands
+from fakeserver.model.config import NodeSettings
+from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
+from fakeserver.runtime.commands import NodeCommandHandler
+from fakeserver.runtime.parent_link import ParentExitedError, die_with_parent, watch_commands
 
 STDIN = 0
 
@@ -34,18 +34,18 @@ def run_child(descriptor: int | None) -> int:
     start = json.loads(line)
     try:
         die_with_parent(start["parent"])
-    except ParentGone:
+    except ParentExitedError:
         return 0
     from fakeserver.faults.catalog import from_json
 
-    settings = Settings.from_json(start["settings"])
+    settings = NodeSettings.from_json(start["settings"])
     listener = None if descriptor is None else socket.socket(fileno=descriptor)
     faults = [from_json(fault) for fault in start["faults"]]
     return run_node(settings, listener, is_child=True, faults=faults, ready_line="ready")
 
 
 def run_node(
-    settings: Settings,
+    settings: NodeSettings,
     listener: socket.socket | None,
     *,
     is_child: bool,
@@ -60,20 +60,20 @@ def run_node(
     import asyncio
 
     from fakeserver.http.listener import raise_descriptor_limit
-    from fakeserver.http.ports import bound
+    from fakeserver.http.ports import bind_socket
     from fakeserver.runtime.serve import run
     from palclient.platforms.loops import new_server_loop
 
     raise_descriptor_limit()
 
-    def connect(commands: NodeCommands) -> None:
+    def connect(commands: NodeCommandHandler) -> None:
         """Execute the parent's commands in the order of their arrival."""
         loop, send = asyncio.get_running_loop(), partial(print, flush=True)
         if is_child:
             watch_commands(
                 STDIN,
-                on_line=lambda line: loop.call_soon_threadsafe(commands.take, line, send),
-                on_end=lambda: os._exit(0),
+                on_line=lambda line: loop.call_soon_threadsafe(commands.submit, line, send),
+                on_eof=lambda: os._exit(0),
             )
 
     def ready() -> None:
@@ -83,13 +83,13 @@ def run_node(
 
     try:
         with _few_collections(), asyncio.Runner(loop_factory=new_server_loop) as runner:
-            listener = listener or bound(*settings.address)
+            listener = listener or bind_socket(*settings.address)
             end = runner.run(
-                run(settings, listener, faults=faults, when_open=connect, when_ready=ready)
+                run(settings, listener, faults=faults, on_open=connect, on_ready=ready)
             )
     except FakeTriadError as refused:
         print(refused, file=sys.stderr)
-        return EXIT_REFUSED
+        return EXIT_REJECTED
     if end.reason:
         print(end.reason, file=sys.stderr)
     return end.exit_code

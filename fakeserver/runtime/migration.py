@@ -15,11 +15,11 @@ from typing import Any
 from fakeserver.runtime.state_lines import (
     FIRST_FORMAT,
     FORMAT,
-    StateRefused,
+    InvalidStateError,
+    check_format,
+    decode_line,
     encode_line,
-    flush_folder,
-    read_line,
-    refuse_unknown_format,
+    fsync_directory,
     write_all,
 )
 from palserver.model.json_fields import to_json
@@ -28,9 +28,9 @@ from palserver.model.json_fields import to_json
 def read_format(path: Path) -> int | None:
     """Return the format of a log, None if it has no header. Raises StateRefused for a newer one."""
     with suppress(FileNotFoundError), open(path, "rb") as file:
-        header = read_line(file.readline())
+        header = decode_line(file.readline())
         if isinstance(header, dict) and "format" in header:
-            refuse_unknown_format(header, path)
+            check_format(header, path)
             return int(header["format"])
     return None
 
@@ -38,16 +38,18 @@ def read_format(path: Path) -> int | None:
 def migrate_table(path: Path) -> None:
     """Convert a log of format 1. Raises StateRefused; no record is lost then."""
     first, *lines = path.read_bytes().splitlines(keepends=True)
-    header, batches = read_line(first), [read_line(line) for line in lines]
+    header, batches = decode_line(first), [decode_line(line) for line in lines]
     if None in batches[:-1]:
-        raise StateRefused(
+        raise InvalidStateError(
             f"The state in {path} was altered: line {batches.index(None) + 2} does not fit its"
             " checksum."
         )
     try:
         entry = _as_entry(record for batch in batches for record in batch or ())
     except (KeyError, TypeError, ValueError) as error:
-        raise StateRefused(f"The state in {path} was altered: a record is incomplete.") from error
+        raise InvalidStateError(
+            f"The state in {path} was altered: a record is incomplete."
+        ) from error
     # An incomplete last line must stay one: it tells the node that it may lack records (E2).
     # Each log of format 1 began with a batch.
     is_torn = not batches or batches[-1] is None
@@ -95,11 +97,11 @@ def _replace(path: Path, content: bytes) -> None:
             write_all(file, content)
             os.fsync(file.fileno())
         fresh.replace(path)
-        flush_folder(path.parent)
+        fsync_directory(path.parent)
     except OSError as error:
         with suppress(OSError):
             fresh.unlink()
-        raise StateRefused(
+        raise InvalidStateError(
             f"The state in {path} cannot be converted from format {FIRST_FORMAT}: {error.strerror}."
             " Nothing is lost; start the node again when its folder can be written."
         ) from error

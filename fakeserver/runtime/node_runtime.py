@@ -10,28 +10,28 @@ from dataclasses import replace
 from pathlib import Path
 
 from fakeserver.model import events
-from fakeserver.model.config import Settings
-from fakeserver.model.errors import EXIT_REFUSED
+from fakeserver.model.config import NodeSettings
+from fakeserver.model.errors import EXIT_REJECTED
 from fakeserver.node.inactive import InactiveNode
-from fakeserver.node.node import Node
-from fakeserver.runtime.authentication import peer_context
+from fakeserver.node.node import NodeStateMachine
+from fakeserver.runtime.authentication import create_peer_tls_context
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.driver import NodeDriver
-from fakeserver.runtime.journal import Recorder
+from fakeserver.runtime.journal import NodeLogWriter
 from fakeserver.runtime.license_source import read_license, read_options
-from fakeserver.runtime.state_lines import StateRefused
-from fakeserver.runtime.storage import Storage
+from fakeserver.runtime.state_lines import InvalidStateError
+from fakeserver.runtime.storage import NodeStorage
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
 
-ROOM_CHECK_S = 0.5  # time between checks whether a full disk has room again
+DISK_CHECK_INTERVAL_S = 0.5  # time between checks whether a full disk has room again
 
 
 class NodeRuntime:
     """A node, its disk and its files, across resets in the same process."""
 
-    def __init__(self, settings: Settings, disk: Storage) -> None:
+    def __init__(self, settings: NodeSettings, disk: NodeStorage) -> None:
         """Load the state and the license of the node, and create its driver.
 
         Raises:
@@ -42,10 +42,10 @@ class NodeRuntime:
         self.settings = settings
         self._license = read_license(settings)
         self._config = replace(self._license.config, options=read_options(settings.options_file))
-        self.node = Node(self._config, disk.load(), now_s())
+        self.node = NodeStateMachine(self._config, disk.load(), now_s())
         self._is_full = self._is_known_full = False
         self._next_check: asyncio.TimerHandle | None = None
-        self._recorder = Recorder(Path(settings.folder), daemon=self._license.daemon)
+        self._recorder = NodeLogWriter(Path(settings.folder), daemon=self._license.daemon)
         peers = dict(zip(Role, settings.triad, strict=True))
         del peers[Role(settings.role)]
         self.driver = NodeDriver(
@@ -55,9 +55,9 @@ class NodeRuntime:
             peers=peers,
             peer_timeout_s=settings.failover_s,
             peer_secret=settings.credentials.secret,
-            peer_tls=peer_context(settings),
+            peer_tls=create_peer_tls_context(settings),
         )
-        self.driver.when_full = self._wait_for_room
+        self.driver.on_disk_full = self._wait_for_room
 
     def close(self) -> None:
         """Stop checking the disk for room."""
@@ -69,7 +69,9 @@ class NodeRuntime:
         refused = codec.Refused(why, name="no-quorum")
         # Only the stored term counts.
         status = self._last_status() | {"term": self.disk.term}
-        self.driver.replace(InactiveNode(status, why, retry_s=self.settings.heartbeat_s), refused)
+        self.driver.replace_node(
+            InactiveNode(status, why, retry_s=self.settings.heartbeat_s), refused
+        )
 
     def restart(self, term: int, *, vote_delay_s: float) -> None:
         """Restart with an empty state in ``term``: no seat taken, no checkout returned.
@@ -91,21 +93,21 @@ class NodeRuntime:
         if options is not None:
             self._config = replace(self._config, options=options)
             self.driver.handle(events.ReloadOptions(options=options))
-            self.note_options("reread")
+            self.record_options("reread")
 
     def record_start(self) -> None:
         """Record the start, the files that were read, and a mismatch of SERVER lines (T11)."""
-        self.driver.note("started", {"pid": os.getpid()})
+        self.driver.write_journal("started", {"pid": os.getpid()})
         if self._license.facts:
-            self.driver.note("license", self._license.facts)
-        self.note_options("options")
+            self.driver.write_journal("license", self._license.facts)
+        self.record_options("options")
         if self.settings.has_order_mismatch:
             from fakeserver.model.license_files import MISMATCH_LINES
 
             for text in MISMATCH_LINES:
                 self._recorder.debug(text)
 
-    def note_options(self, name: str) -> None:
+    def record_options(self, name: str) -> None:
         """Record the options and their errors in the journal. Lines with errors are ignored."""
         options = self._config.options
         if options is not None:
@@ -117,17 +119,17 @@ class NodeRuntime:
                 "rules": len(options.rules),
                 "problems": [str(problem) for problem in problems],
             }
-            self.driver.note(name, facts)
+            self.driver.write_journal(name, facts)
 
-    def check_for_room(self) -> None:
+    def try_resume_after_disk_full(self) -> None:
         """After a full disk, load the state and restart if there is room, else check later."""
         if not self._is_full:
             return
         self.disk.close()
         try:
             image = self.disk.load()
-        except StateRefused as refused:
-            self.driver.end(str(refused), EXIT_REFUSED)
+        except InvalidStateError as refused:
+            self.driver.halt(str(refused), EXIT_REJECTED)
         else:
             self._is_full = False
             self._continue_with(image, since_s=0.0)
@@ -139,7 +141,7 @@ class NodeRuntime:
         """Fill the disk or free it (F). This takes effect at once, not at the next write."""
         self.disk.is_full = is_full
         if not is_full:
-            self.check_for_room()
+            self.try_resume_after_disk_full()
         elif not self._is_full:
             self._wait_for_room(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
@@ -152,16 +154,18 @@ class NodeRuntime:
         if not self._is_known_full:
             self._is_known_full = True
             self._note("disk_full", str(error))
-        self._next_check = asyncio.get_running_loop().call_later(ROOM_CHECK_S, self.check_for_room)
+        self._next_check = asyncio.get_running_loop().call_later(
+            DISK_CHECK_INTERVAL_S, self.try_resume_after_disk_full
+        )
 
     def _note(self, name: str, error: str) -> None:
         with suppress(OSError):  # the journal may be on the full disk
-            self.driver.note(name, {"error": error} if error else {})
+            self.driver.write_journal(name, {"error": error} if error else {})
 
     def _continue_with(self, image: events.DiskImage, *, since_s: float) -> None:
-        self.node = Node(self._config, image, self.driver.clock.now_s() - since_s)
+        self.node = NodeStateMachine(self._config, image, self.driver.clock.now_s() - since_s)
         refused = codec.Refused("This node was reset; retry.", name="electing")
-        self.driver.replace(self.node, refused)
+        self.driver.replace_node(self.node, refused)
         self.driver.handle(events.Tick())
 
     def _last_status(self) -> dict[str, object]:

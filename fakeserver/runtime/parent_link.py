@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cache
 
 
-class ParentGone(Exception):
+class ParentExitedError(Exception):
     """The parent process ended before ``die_with_parent`` took effect."""
 
 
@@ -22,7 +22,7 @@ def die_with_parent(parent_pid: int) -> None:
         if prctl(set_parent_death_signal, int(signal.SIGKILL), 0, 0, 0) != 0:
             raise OSError(get_errno(), "prctl(PR_SET_PDEATHSIG) failed")
         if os.getppid() != parent_pid:
-            raise ParentGone
+            raise ParentExitedError
 
 
 @cache
@@ -34,7 +34,7 @@ def load_prctl() -> tuple[Callable[..., int], Callable[[], int]]:
 
 
 def watch_commands(
-    descriptor: int, *, on_line: Callable[[str], object], on_end: Callable[[], object]
+    descriptor: int, *, on_line: Callable[[str], object], on_eof: Callable[[], object]
 ) -> threading.Thread:
     """Read the parent's pipe on a daemon thread, which the main thread cannot delay."""
 
@@ -44,7 +44,7 @@ def watch_commands(
             *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:
                 on_line(line.decode("utf-8"))
-        on_end()
+        on_eof()
 
     thread = threading.Thread(target=read, name="fakeserver parent pipe", daemon=True)
     thread.start()

@@ -10,11 +10,11 @@ from functools import partial
 
 from fakeserver.faults.behavior import Delay
 from fakeserver.faults.connections import sample_delay_s
-from fakeserver.http.peer_client import Link
+from fakeserver.http.peer_client import PeerClient
 from fakeserver.http.resolver import PeerResolver
 from fakeserver.model import events, peer_messages
-from fakeserver.runtime.journal import Recorder
-from palserver.model.addresses import named
+from fakeserver.runtime.journal import NodeLogWriter
+from palserver.model.addresses import format_server_name
 from palserver.model.json_fields import to_json
 from palserver.model.roles import Role
 
@@ -24,7 +24,7 @@ SEND_QUEUE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "tr
 Except for appends, only the newest message matters.
 """
 
-DOUBT_SHARE = 0.25
+STALE_TIMEOUT_FRACTION = 0.25
 """When an unanswered heartbeat is repeated on a new connection, as a share of the timeout E.
 
 About one interval. A master whose heartbeats are not acknowledged for 0.95 E stops serving.
@@ -33,7 +33,7 @@ About one interval. A master whose heartbeats are not acknowledged for 0.95 E st
 log = logging.getLogger("fakeserver")
 
 
-class PeerLinks:
+class PeerClientPool:
     """One link for each peer and kind of message. ``deliver`` gets the kind and body of replies."""
 
     def __init__(
@@ -43,22 +43,22 @@ class PeerLinks:
         timeout_s: float,
         secret: str,
         tls: ssl.SSLContext | None,
-        recorder: Recorder,
-        deliver: Callable[[str, bytes], None],
+        recorder: NodeLogWriter,
+        on_response: Callable[[str, bytes], None],
     ) -> None:
         self._recorder = recorder
-        self._deliver = deliver
+        self._deliver = on_response
         self._peers, self._timeout_s = peers, timeout_s
         self._resolvers = {role: PeerResolver(host) for role, (host, _) in peers.items()}
         self._secret = secret
         self._tls = tls
-        self._links: dict[tuple[Role, str], Link] = {}
+        self._links: dict[tuple[Role, str], PeerClient] = {}
         self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
 
-    def forget(self) -> None:
+    def discard_pending(self) -> None:
         """Drop the pending messages."""
         for link in self._links.values():
-            link.forget()
+            link.discard_pending()
 
     def close(self) -> None:
         """Close all connections."""
@@ -79,21 +79,21 @@ class PeerLinks:
         else:
             asyncio.get_running_loop().call_later(sample_delay_s(delay), link.send, content)
 
-    def _link(self, to: Role, kind: str) -> Link:
+    def _link(self, to: Role, kind: str) -> PeerClient:
         # Heartbeats are small and regular, so that they notice first that a connection is dead. The
         # other links would only repeat that the peer refuses this node.
         notices = kind == "heartbeat"
-        link = Link(
+        link = PeerClient(
             self._peers[to],
             kind,
             resolver=self._resolvers[to],
-            limit=SEND_QUEUE_LIMITS[kind],
+            max_queued=SEND_QUEUE_LIMITS[kind],
             timeout_s=self._timeout_s,
-            deliver=self._deliver,
+            on_response=self._deliver,
             secret=self._secret,
-            when_forbidden=partial(self._warn_of_refusal, to) if notices else None,
-            doubt_s=self._timeout_s * DOUBT_SHARE if notices else None,
-            when_renewed=partial(self._renew_links, to, kind),
+            on_auth_failure=partial(self._warn_of_refusal, to) if notices else None,
+            stale_timeout_s=self._timeout_s * STALE_TIMEOUT_FRACTION if notices else None,
+            on_reconnected=partial(self._renew_links, to, kind),
             tls=self._tls,
         )
         self._links[to, kind] = link
@@ -103,10 +103,10 @@ class PeerLinks:
         """Replace the other connections to a peer: one was dead, while a new one works."""
         for (peer, kind), link in self._links.items():
             if peer is to and kind != renewed:
-                link.renew()
+                link.reconnect()
 
     def _warn_of_refusal(self, to: Role, tls_error: str) -> None:
-        peer, hint = named(self._peers[to]), ""
+        peer, hint = format_server_name(self._peers[to]), ""
         if tls_error:
             text = f"TLS to {peer} fails: {tls_error}"
         elif self._secret:

@@ -11,15 +11,15 @@ from functools import partial
 
 from fakeserver.faults.behavior import Fault
 from fakeserver.http.server import HttpServer
-from fakeserver.model.config import Settings
-from fakeserver.model.errors import EXIT_REFUSED
+from fakeserver.model.config import NodeSettings
+from fakeserver.model.errors import EXIT_REJECTED
 from fakeserver.model.events import Tick
-from fakeserver.runtime.authentication import guard_of, server_context
-from fakeserver.runtime.commands import NodeCommands
-from fakeserver.runtime.driver import End, NodeDriver
+from fakeserver.runtime.authentication import build_guard, create_server_tls_context
+from fakeserver.runtime.commands import NodeCommandHandler
+from fakeserver.runtime.driver import NodeDriver, NodeExitStatus
 from fakeserver.runtime.node_runtime import NodeRuntime
 from fakeserver.runtime.signals import on_termination
-from fakeserver.runtime.state_lines import StateRefused
+from fakeserver.runtime.state_lines import InvalidStateError
 from fakeserver.runtime.storage import open_storage
 from palclient.errors import LicenseFileError
 
@@ -30,14 +30,14 @@ def _die() -> None:
 
 
 async def run(
-    settings: Settings,
+    settings: NodeSettings,
     listener: socket.socket,
     *,
     faults: Sequence[Fault] = (),
-    when_open: Callable[[NodeCommands], object],
-    when_ready: Callable[[], None],
-    die: Callable[[], object] = _die,
-) -> End:
+    on_open: Callable[[NodeCommandHandler], object],
+    on_ready: Callable[[], None],
+    crash: Callable[[], object] = _die,
+) -> NodeExitStatus:
     """Run a node until it halts. Return at once if its stored state or its license is refused.
 
     ``faults`` are played from the start. ``when_open`` gets the object that executes commands.
@@ -46,22 +46,22 @@ async def run(
     disk = open_storage(settings)
     try:
         runtime = NodeRuntime(settings, disk)
-    except (StateRefused, LicenseFileError) as refused:
+    except (InvalidStateError, LicenseFileError) as refused:
         disk.close()
         listener.close()
-        return End(reason=str(refused), exit_code=EXIT_REFUSED)
+        return NodeExitStatus(reason=str(refused), exit_code=EXIT_REJECTED)
     driver = runtime.driver
-    driver.die = die
-    server = HttpServer(driver, guard_of(settings), server_context(settings))
-    commands = NodeCommands(server, runtime)
+    driver.crash = crash
+    server = HttpServer(driver, build_guard(settings), create_server_tls_context(settings))
+    commands = NodeCommandHandler(server, runtime)
 
     async def opened() -> None:
         for fault in faults:
-            await commands.injector.play(fault)
-        when_open(commands)
+            await commands.injector.inject(fault)
+        on_open(commands)
 
     runtime.record_start()
-    end = await serve(driver, listener, server=server, when_ready=when_ready, when_open=opened)
+    end = await serve(driver, listener, server=server, on_ready=on_ready, on_open=opened)
     runtime.close()
     await commands.injector.close()
     return end
@@ -71,19 +71,19 @@ async def serve(
     driver: NodeDriver,
     listener: socket.socket,
     *,
-    when_ready: Callable[[], None],
-    when_open: Callable[[], Awaitable[None]] | None = None,
+    on_ready: Callable[[], None],
+    on_open: Callable[[], Awaitable[None]] | None = None,
     server: HttpServer | None = None,
-) -> End:
+) -> NodeExitStatus:
     """Serve ``driver`` on ``listener`` until it halts. Call ``when_open`` before it starts."""
     server = server or HttpServer(driver)
     await server.open(listener)
     # A node that is stopped hands over first (E6).
     with on_termination(partial(asyncio.get_running_loop().call_soon_threadsafe, driver.stop)):
-        if when_open is not None:
-            await when_open()
+        if on_open is not None:
+            await on_open()
         driver.handle(Tick())
-        when_ready()
+        on_ready()
         end = await driver.wait_halted()
         # The server first: its last replies still use the driver.
         await server.close()

@@ -31,7 +31,7 @@ def on_termination(stop: Callable[[], object]) -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def wait_for(ended: SimpleQueue[None]) -> None:
+def wait_for_stop(ended: SimpleQueue[None]) -> None:
     """Wait for an entry. A signal handler that sets an ``Event`` instead can deadlock."""
     # On Windows a wait without a limit keeps the process from handling signals.
     while True:

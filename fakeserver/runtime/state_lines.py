@@ -16,7 +16,7 @@ FORMAT = 3
 FIRST_FORMAT = 1  # see `migration`; format 2 was never released
 
 
-class StateRefused(Exception):
+class InvalidStateError(Exception):
     """The stored state is not this node's, or was altered. The message is for the user."""
 
 
@@ -26,15 +26,15 @@ def encode_line(value: object, *, width: int = 0) -> bytes:
     return b"%08x %b\n" % (crc32(content), content)
 
 
-def checked(line: bytes) -> bytes | None:
+def verify_checksum(line: bytes) -> bytes | None:
     """Return the JSON of a line, or None if the line is incomplete."""
     content = line[9:-1]
     return content if line[:9] == b"%08x " % crc32(content) and line[-1:] == b"\n" else None
 
 
-def read_line(line: bytes) -> Any:
+def decode_line(line: bytes) -> Any:
     """Decode a line of `encode_line`, an object. Return None if it is incomplete."""
-    content = checked(line)
+    content = verify_checksum(line)
     return None if content is None else json.loads(content)
 
 
@@ -46,26 +46,26 @@ def write_all(file: BinaryIO, content: bytes) -> None:
         raise OSError(errno.ENOSPC, reason, file.name)
 
 
-def refuse_unknown_format(fields: Mapping[str, object], path: Path) -> None:
+def check_format(fields: Mapping[str, object], path: Path) -> None:
     """Raise StateRefused for a format that this version cannot read."""
     if fields.get("format") not in (FIRST_FORMAT, FORMAT):
-        raise StateRefused(
+        raise InvalidStateError(
             f"The state in {path} has format {fields.get('format')!r}, of another version; this one"
             f" reads format {FORMAT}. Use the version that wrote it, or another folder."
         )
 
 
-def refuse_foreign(fields: Mapping[str, object], path: Path, *, cluster: str) -> None:
+def check_format_and_cluster(fields: Mapping[str, object], path: Path, *, cluster: str) -> None:
     """Raise StateRefused for the state of another cluster or of another version."""
-    refuse_unknown_format(fields, path)
+    check_format(fields, path)
     if fields.get("cluster") != cluster:
-        raise StateRefused(
+        raise InvalidStateError(
             f"The state in {path} belongs to cluster {fields.get('cluster')!r}; this node is one of"
             f" cluster {cluster!r}."
         )
 
 
-def flush_folder(folder: Path) -> None:
+def fsync_directory(folder: Path) -> None:
     """Flush a folder, so that a rename survives a power cut. Not needed on Windows."""
     if os.name == "nt":
         return

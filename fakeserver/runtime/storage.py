@@ -1,6 +1,6 @@
 """The folder of a node: its ballot, its lock, and the log of its seat table (E7).
 
-The ballot is replaced as a whole and always flushed. The log is a `TableFile`.
+The ballot is replaced as a whole and always flushed. The log is a `TableLogFile`.
 """
 
 from __future__ import annotations
@@ -11,32 +11,32 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import BinaryIO
 
-from fakeserver.model.config import Settings
+from fakeserver.model.config import NodeSettings
 from fakeserver.model.events import DiskImage, SaveBallot
 from fakeserver.model.table_log import LogEntry
-from fakeserver.runtime.clock import boot_name, is_same_boot
+from fakeserver.runtime.clock import boot_id, is_same_boot
 from fakeserver.runtime.migration import migrate_table, read_format
 from fakeserver.runtime.state_lines import (
     FIRST_FORMAT,
     FORMAT,
-    StateRefused,
+    InvalidStateError,
+    check_format_and_cluster,
+    decode_line,
     encode_line,
-    flush_folder,
-    read_line,
-    refuse_foreign,
+    fsync_directory,
     write_all,
 )
-from fakeserver.runtime.table_file import TableFile
+from fakeserver.runtime.table_file import TableLogFile
 from palclient.platforms.files import try_lock
 from palserver.model.roles import Role
 
-BALLOT = "ballot.json"
-TABLE = "table.log"
-CLAIM = "claim"
+BALLOT_FILE = "ballot.json"
+TABLE_FILE = "table.log"
+LOCK_FILE = "claim"
 BALLOT_BYTES = 512  # three times the usual size; constant, so that one ballot can overwrite another
 
 
-class Storage:
+class NodeStorage:
     """The files of one node, in a folder of its own. Writing blocks, and raises OSError on failure.
 
     Args:
@@ -63,7 +63,7 @@ class Storage:
         self._is_persistent = is_persistent
         self._files: dict[str, BinaryIO] = {}  # open until ``close``
         header = {"format": FORMAT, "cluster": cluster, "boot": boot, "fsync": fsync}
-        self.table = TableFile(folder / TABLE, header=header, fsync=fsync)
+        self.table = TableLogFile(folder / TABLE_FILE, header=header, fsync=fsync)
         self.ballot: SaveBallot | None = None  # as it is on the disk
         self.is_full = False  # set by a fault (F): every write fails as on a full disk
         folder.mkdir(parents=True, exist_ok=True)
@@ -79,14 +79,14 @@ class Storage:
         Raises StateRefused if the state is in use, was altered, or belongs to another cluster,
         another node or a newer version.
         """
-        self._files[CLAIM] = _claim(self._folder)
+        self._files[LOCK_FILE] = _claim(self._folder)
         self.ballot = ballot = self._load_ballot()
         # Also without a ballot: the log of a newer version must not be started anew.
-        table_format = read_format(self._folder / TABLE)
+        table_format = read_format(self._folder / TABLE_FILE)
         if ballot is None:
             return DiskImage()
         if table_format == FIRST_FORMAT:
-            migrate_table(self._folder / TABLE)
+            migrate_table(self._folder / TABLE_FILE)
         header, table, torn = self.table.load()
         rebooted = not is_same_boot(str(header.get("boot")), self._boot)
         unflushed = header.get("fsync") is not True
@@ -96,7 +96,7 @@ class Storage:
             records=tuple(table.records.values()),
             lineage=table.lineage,
             may_lack_records=may_lack,
-            logged=table.logged,
+            logged=table.log_record_count,
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:
@@ -148,39 +148,39 @@ class Storage:
 
         Replacing the file by a rename is slow, because ext4 flushes the new file first.
         """
-        if BALLOT not in self._files:
-            self._files[BALLOT] = open(self._folder / BALLOT, "r+b", buffering=0)  # noqa: SIM115
-        file = self._files[BALLOT]
+        if BALLOT_FILE not in self._files:
+            self._files[BALLOT_FILE] = open(self._folder / BALLOT_FILE, "r+b", buffering=0)  # noqa: SIM115
+        file = self._files[BALLOT_FILE]
         if os.fstat(file.fileno()).st_size != len(content):
-            self._files.pop(BALLOT).close()
+            self._files.pop(BALLOT_FILE).close()
             self._replace_ballot(content)
             return
         file.seek(0)
         write_all(file, content)
 
     def _replace_ballot(self, content: bytes) -> None:
-        path, fresh = self._folder / BALLOT, self._folder / f"{BALLOT}.new"
+        path, fresh = self._folder / BALLOT_FILE, self._folder / f"{BALLOT_FILE}.new"
         with open(fresh, "wb", buffering=0) as file:
             write_all(file, content)
             if self._is_persistent:
                 os.fsync(file.fileno())
         fresh.replace(path)
         if self._is_persistent:
-            flush_folder(self._folder)
+            fsync_directory(self._folder)
 
     def _load_ballot(self) -> SaveBallot | None:
-        path = self._folder / BALLOT
+        path = self._folder / BALLOT_FILE
         try:
             content = path.read_bytes()
         except FileNotFoundError:
             return None
-        fields = read_line(content)
+        fields = decode_line(content)
         if not isinstance(fields, dict):
-            raise StateRefused(f"The state in {path} was altered: its checksum does not fit.")
-        refuse_foreign(fields, path, cluster=self._cluster)
+            raise InvalidStateError(f"The state in {path} was altered: its checksum does not fit.")
+        check_format_and_cluster(fields, path, cluster=self._cluster)
         found = fields.get("role")
         if self._role and found not in (None, self._role):
-            raise StateRefused(
+            raise InvalidStateError(
                 f"The state in {path} is that of the {found} of this cluster; this node is the"
                 f" {self._role}."
             )
@@ -194,12 +194,12 @@ class Storage:
         )
 
 
-def open_storage(settings: Settings) -> Storage:
+def open_storage(settings: NodeSettings) -> NodeStorage:
     """Return the storage of a node."""
-    return Storage(
+    return NodeStorage(
         Path(settings.folder),
         cluster=settings.cluster,
-        boot=boot_name(),
+        boot=boot_id(),
         fsync=settings.fsync,
         is_persistent=settings.is_persistent,
         role=settings.role,
@@ -208,17 +208,17 @@ def open_storage(settings: Settings) -> Storage:
 
 def _claim(folder: Path) -> BinaryIO:
     """Open and lock a file. The kernel releases the lock when the process ends for any reason."""
-    file = open(folder / CLAIM, "wb")  # noqa: SIM115 - held until ``close``
+    file = open(folder / LOCK_FILE, "wb")  # noqa: SIM115 - held until ``close``
     if not try_lock(file):
         file.close()
-        raise StateRefused(f"The state in {folder} is in use by another node.")
+        raise InvalidStateError(f"The state in {folder} is in use by another node.")
     return file
 
 
-def cluster_of(folder: Path) -> str | None:
+def read_cluster_id(folder: Path) -> str | None:
     """Return the cluster of the state in ``folder``, or None if it cannot be read."""
     try:
-        fields = read_line((folder / BALLOT).read_bytes())
+        fields = decode_line((folder / BALLOT_FILE).read_bytes())
     except OSError:
         return None
     cluster = fields.get("cluster") if isinstance(fields, dict) else None

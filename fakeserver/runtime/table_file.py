@@ -19,26 +19,26 @@ from typing import Any, BinaryIO
 
 from fakeserver.model.events import AdoptPieces, AppendPiece, AppendRecords
 from fakeserver.model.lineage import Lineage
-from fakeserver.model.table_log import LogEntry, TableLog
+from fakeserver.model.table_log import LogEntry, TableLogReplayer
 from fakeserver.runtime.state_lines import (
-    StateRefused,
-    checked,
+    InvalidStateError,
+    check_format,
     encode_line,
-    flush_folder,
-    refuse_unknown_format,
+    fsync_directory,
+    verify_checksum,
     write_all,
 )
 from palserver.model.record_codec import records_from_json, records_to_json
-from palserver.model.seats import Record, Version, has_borrowed
+from palserver.model.seats import Record, RecordVersion, has_borrowed_seat
 
-READ_AT_ONCE_BYTES = 128 * 1024
+READ_BATCH_BYTES = 128 * 1024
 """The size of a batch of lines that are read and parsed together."""
 
-COPIED_AT_ONCE = 200
+COMPACTION_BATCH_SIZE = 200
 """Records that one step of a copy writes: a millisecond or two."""
 
 
-class TableFile:
+class TableLogFile:
     """One log. Every method but `flush_copy` is called from the node's own thread.
 
     Args:
@@ -62,31 +62,33 @@ class TableFile:
 
     # --- reading ----------------------------------------------------------------------------------
 
-    def load(self) -> tuple[Mapping[str, object], TableLog, bool]:
+    def load(self) -> tuple[Mapping[str, object], TableLogReplayer, bool]:
         """Return the newest header, the table, and whether the end of the log is missing."""
-        log, header = TableLog(), dict[str, object]()
+        log, header = TableLogReplayer(), dict[str, object]()
         self._whole_bytes = number = 0
         size = self._path.stat().st_size if self._path.exists() else 0
         for lines in _some_lines(self._path) if size else ():
-            contents = [content for line in lines if (content := checked(line)) is not None]
+            contents = [content for line in lines if (content := verify_checksum(line)) is not None]
             if len(contents) < len(lines):
-                bad = next(index for index, line in enumerate(lines) if checked(line) is None)
+                bad = next(
+                    index for index, line in enumerate(lines) if verify_checksum(line) is None
+                )
                 if self._whole_bytes + sum(map(len, lines[: bad + 1])) < size:
-                    raise StateRefused(
+                    raise InvalidStateError(
                         f"The state in {self._path} was altered: line {number + bad + 1} does not"
                         " fit its checksum."
                     )
             for fields in _parsed(contents):
                 if "format" in fields:
                     # The cluster is not checked: a fresh node begins its log before it adopts one.
-                    refuse_unknown_format(fields, self._path)
+                    check_format(fields, self._path)
                     header = fields
                 else:
                     log.apply(_entry(fields))
             self._whole_bytes += sum(map(len, lines[: len(contents)]))
             number += len(lines)
         # The last run may have been killed between a write and its flush.
-        self._has_borrowed = self._must_flush = has_borrowed(log.records.values())
+        self._has_borrowed = self._must_flush = has_borrowed_seat(log.records.values())
         return header, log, self._whole_bytes < size or not header
 
     # --- writing ----------------------------------------------------------------------------------
@@ -105,7 +107,7 @@ class TableFile:
             raise RuntimeError("call `open` before `append`")
         if isinstance(entry, AdoptPieces):
             self._must_flush |= self._has_borrowed
-        elif has_borrowed(entry.records):
+        elif has_borrowed_seat(entry.records):
             self._has_borrowed = self._must_flush = True
         line = encode_line(_members(entry))
         write_all(self._file, line)
@@ -117,7 +119,7 @@ class TableFile:
                 write_all(self._copy, line)
         else:
             # The copy lacks the earlier pieces, and has what the other node's table replaces.
-            self.drop_copy()
+            self.abort_compaction()
 
     def flush(self) -> None:
         """Flush what was added, if a power cut must not lose it."""
@@ -129,7 +131,7 @@ class TableFile:
 
     def close(self) -> None:
         """Close the files."""
-        self.drop_copy()
+        self.abort_compaction()
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -140,7 +142,7 @@ class TableFile:
     def _copy_path(self) -> Path:
         return self._path.with_name(f"{self._path.name}.new")
 
-    def start_copy(self, records: Sequence[Record], lineage: Lineage) -> bool:
+    def start_compaction(self, records: Sequence[Record], lineage: Lineage) -> bool:
         """Start to copy the table. Return False if a copy is being made already."""
         if self._copy is not None:
             return False
@@ -149,11 +151,11 @@ class TableFile:
         self._to_copy, self._copied, self._lineage = records, 0, lineage
         return True
 
-    def copy_some(self) -> bool:
+    def copy_next_batch(self) -> bool:
         """Copy the next records. Return whether there are more."""
         if self._copy is None:
             return False
-        some = self._to_copy[self._copied : self._copied + COPIED_AT_ONCE]
+        some = self._to_copy[self._copied : self._copied + COMPACTION_BATCH_SIZE]
         self._copied += len(some)
         entry = AppendRecords(records=tuple(some), lineage=self._lineage)
         write_all(self._copy, encode_line(_members(entry)))
@@ -165,7 +167,7 @@ class TableFile:
         with suppress(FileNotFoundError), open(self._copy_path, "r+b") as file:
             os.fsync(file.fileno())
 
-    def end_copy(self) -> None:
+    def finish_compaction(self) -> None:
         """Replace the log by its copy, which has the same state."""
         # While one copy was flushed, it may have been dropped and another one begun.
         if self._copy is None or self._file is None or self._copied < len(self._to_copy):
@@ -180,9 +182,9 @@ class TableFile:
         self._copy_path.replace(self._path)
         self._file = open(self._path, "ab", buffering=0)  # noqa: SIM115 - open until ``close``
         if self._fsync or self._has_borrowed:
-            flush_folder(self._path.parent)
+            fsync_directory(self._path.parent)
 
-    def drop_copy(self) -> None:
+    def abort_compaction(self) -> None:
         """Stop copying. The log remains as it is."""
         if self._copy is not None:
             self._copy.close()
@@ -206,7 +208,7 @@ def _members(entry: LogEntry) -> dict[str, object]:
 def _some_lines(path: Path) -> Iterator[list[bytes]]:
     """Read a file in parts. All lines at once would take as much memory as the table."""
     with open(path, "rb") as file:
-        while lines := file.readlines(READ_AT_ONCE_BYTES):
+        while lines := file.readlines(READ_BATCH_BYTES):
             yield lines
 
 
@@ -234,10 +236,10 @@ def _entry(fields: Mapping[str, Any]) -> LogEntry:
     if _is_batch(fields):
         records = records_from_json(fields["records"])
         return AppendRecords(records=records, lineage=_lineage(fields["lineage"]))
-    since = fields["since"] and Version(*fields["since"])
+    since = fields["since"] and RecordVersion(*fields["since"])
     records = records_from_json(fields["piece"])
     return AppendPiece(records=records, since=since)
 
 
 def _lineage(value: list[tuple[int, int]]) -> Lineage:
-    return tuple([Version(term, op) for term, op in value])
+    return tuple([RecordVersion(term, op) for term, op in value])

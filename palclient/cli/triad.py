@@ -82,21 +82,21 @@ def run(options: argparse.Namespace) -> int:
     """Run a fake triad until ``quit``, Ctrl-C, SIGTERM or, on a terminal, Ctrl-D."""
     try:
         from fakeserver import FakeTriad
-        from fakeserver.arguments import triad_options
-        from fakeserver.backends.triad_config import loopback_note
+        from fakeserver.arguments import build_triad_kwargs
+        from fakeserver.backends.triad_config import format_loopback_notice
         from fakeserver.control_api import Control
-        from fakeserver.runtime.signals import on_termination, wait_for
+        from fakeserver.runtime.signals import on_termination, wait_for_stop
     except ImportError as error:
         print_message(f"{error.name} is missing: install palclient[fakeserver].")
         return ExitCode.USAGE
     if not options.feature and not options.license:
         options.feature = [DEFAULT_FEATURE]
     try:
-        triad = FakeTriad(**triad_options(options))
+        triad = FakeTriad(**build_triad_kwargs(options))
     except ValueError as error:
         print_message(str(error))
         return ExitCode.USAGE
-    if options.license and (note := loopback_note(options.license)):
+    if options.license and (note := format_loopback_notice(options.license)):
         print_message(note)
     _print_options_problems(options)
     stop_requests = SimpleQueue[None]()
@@ -116,14 +116,14 @@ def run(options: argparse.Namespace) -> int:
             name="typed commands",
             daemon=True,
         ).start()
-        wait_for(stop_requests)
+        wait_for_stop(stop_requests)
     return ExitCode.OK
 
 
 def _print_options_problems(options: argparse.Namespace) -> None:
-    from fakeserver.backends.triad_config import options_problems
+    from fakeserver.backends.triad_config import list_file_warnings
 
-    for problem in options_problems(options.options, options.license):
+    for problem in list_file_warnings(options.options, options.license):
         print_message(problem)
 
 
@@ -131,13 +131,13 @@ def _print_addresses(
     servername: str, control_address: str, page_url: str, options: argparse.Namespace
 ) -> None:
     """Print the triad's INI settings, control API address and optional dashboard URL."""
-    from fakeserver.arguments import ini_of
+    from fakeserver.arguments import format_client_ini
 
     if options.json:
         extra_fields = {"page": page_url} if page_url else {}
         print_json({"servername": servername, "control": control_address, **extra_fields})
         return
-    print_result(f"{ini_of(servername, options)}\n")
+    print_result(f"{format_client_ini(servername, options)}\n")
     print_result(f"Control: {control_address}")
     if page_url:
         print_result(f"Page: {page_url}")

@@ -25,8 +25,8 @@ from palserver.cli import (
     run,
     service,
 )
-from palserver.cli.arguments import Parser
-from palserver.state_dir.admin_channel import NotRunning
+from palserver.cli.arguments import RaisingArgumentParser
+from palserver.state_dir.admin_channel import ServerNotRunningError
 
 COMMANDS = {
     "init": init,
@@ -45,9 +45,11 @@ COMMANDS = {
 FAILED, USAGE, NO_SERVER, INTERRUPTED = 1, 2, 5, 130
 
 
-def new_parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     """Return the parser of all commands."""
-    parser = Parser(prog="palserver", description="The license server for palclient.")
+    parser = RaisingArgumentParser(
+        prog="palserver", description="The license server for palclient."
+    )
     parser.add_argument("--version", action="version", version=f"palserver {__version__}")
     commands = parser.add_subparsers(metavar="COMMAND", required=True)
     for name, module in COMMANDS.items():
@@ -65,11 +67,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)
     try:
-        arguments = _parse(argv)
+        arguments = _parse_args(argv)
         arguments.execute(arguments)
     except PalError as error:
         code = USAGE if isinstance(error, ConfigError) else FAILED
-        return _fail(error, NO_SERVER if isinstance(error, NotRunning) else code, argv)
+        return _fail(error, NO_SERVER if isinstance(error, ServerNotRunningError) else code, argv)
     except ModuleNotFoundError as error:
         advice = 'Install palclient with its extra "server": pip install ".[server]"'
         return _fail(PalError(f"palserver needs {error.name}.", advice=advice), USAGE, argv)
@@ -82,8 +84,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     return 0
 
 
-def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = new_parser()
+def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
+    parser = build_parser()
     repeated = RepeatedFlagDetector(parser)
     arguments = parser.parse_args(argv)
     arguments.overridden = list(repeated.overridden())

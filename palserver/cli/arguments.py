@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import NoReturn
 
 from palclient.errors import ConfigError
-from palserver.state_dir.directory import default_state_dir, used_state_dir
+from palserver.state_dir.directory import default_state_dir, last_used_state_dir
 
 
-class Parser(argparse.ArgumentParser):
+class RaisingArgumentParser(argparse.ArgumentParser):
     """A parser whose errors are ConfigError."""
 
     def error(self, message: str) -> NoReturn:
@@ -21,31 +21,36 @@ class Parser(argparse.ArgumentParser):
         raise ConfigError(f"{self.prog}: {message}", advice=f"See `{self.prog} --help`.")
 
 
-def path(text: str) -> Path:
+def parse_path(text: str) -> Path:
     """Make a path absolute. A link stays one, so that it can lead to a new file later."""
     if not text:
         raise argparse.ArgumentTypeError("the path is empty")
     return Path(text).absolute()
 
 
-def add_license(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
+def add_license_argument(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
     """Add ``--license``, whose value is a list."""
     meaning = "license file, or directory of *.dat and *.lic files; may be repeated"
     parser.add_argument(
-        "--license", metavar="PATH", type=path, action="append", required=required, help=meaning
+        "--license",
+        metavar="PATH",
+        type=parse_path,
+        action="append",
+        required=required,
+        help=meaning,
     )
 
 
-def add_state_dir(parser: argparse.ArgumentParser) -> None:
+def add_state_dir_argument(parser: argparse.ArgumentParser) -> None:
     """Add ``--state-dir``."""
     try:
         default = str(default_state_dir()).replace("%", "%%")
     except (ConfigError, OSError):  # the account of a service may have no home, or a closed one
         default = "none"
     meaning = f"state directory for seats, history and logs (default {default})"
-    parser.add_argument("--state-dir", metavar="DIR", type=path, help=meaning)
+    parser.add_argument("--state-dir", metavar="DIR", type=parse_path, help=meaning)
 
 
-def administered_dir(arguments: argparse.Namespace) -> Path:
+def resolve_state_dir(arguments: argparse.Namespace) -> Path:
     """Return the state folder that was named, or that of the server which is most likely meant."""
-    return arguments.state_dir or used_state_dir()
+    return arguments.state_dir or last_used_state_dir()

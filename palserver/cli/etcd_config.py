@@ -11,17 +11,17 @@ from functools import partial
 from pathlib import Path
 
 from palclient.errors import ConfigError
-from palserver.cli.arguments import add_license, path
-from palserver.config.host.machine import get_local_hostids, own_line
+from palserver.cli.arguments import add_license_argument, parse_path
+from palserver.config.host.machine import find_local_server_line, get_local_hostids
 from palserver.model.roles import ROLES
 from palserver.triad.etcd.member_config import (
     CA_FILE,
     DEFAULT_PORT,
-    Member,
-    as_yaml,
-    configuration_of,
-    election_ms,
-    members_of,
+    EtcdMember,
+    build_member_config,
+    build_members,
+    election_timeout_ms,
+    format_yaml,
 )
 
 SUMMARY = "print the configuration file for this machine's etcd member"
@@ -34,18 +34,18 @@ _say = partial(print, file=sys.stderr)
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
     add = parser.add_argument
-    add_license(parser)
+    add_license_argument(parser)
     add("--node", choices=ROLES, help="which SERVER line to use (default: this machine's)")
     for flag, meaning in {
         "--etcd-ca": "CA certificate for the cluster (default: etcd-ca.pem next to the license)",
         "--etcd-cert": "this machine's certificate (default: HOST-etcd.pem next to the license)",
         "--etcd-key": "the certificate's private key, if stored separately",
     }.items():
-        add(flag, metavar="FILE", type=path, help=meaning)
+        add(flag, metavar="FILE", type=parse_path, help=meaning)
     add(
         "--data-dir",
         metavar="DIR",
-        type=path,
+        type=parse_path,
         help="etcd data directory (default: /var/lib/etcd/HOST)",
     )
     add(
@@ -70,14 +70,16 @@ def port(text: str) -> int:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print the file, and on standard error what is left to do."""
-    from palserver.config.files.license_sources import read_servers
-    from palserver.triad.configuration import find_certificates, lease_s
+    from palserver.config.files.license_sources import read_unvalidated_license
+    from palserver.triad.configuration import etcd_lease_ttl_s, find_certificate_dir
 
-    read = read_servers(arguments.license)
-    folder = find_certificates(read)
-    members = members_of([each.host for each in read.servers], arguments.port)
+    read = read_unvalidated_license(arguments.license)
+    folder = find_certificate_dir(read)
+    members = build_members([each.host for each in read.servers], arguments.port)
     own = members[
-        ROLES.index(arguments.node or own_line(read, get_local_hostids(read), None)[0].value)
+        ROLES.index(
+            arguments.node or find_local_server_line(read, get_local_hostids(read), None)[0].value
+        )
     ]
     ca = arguments.etcd_ca or folder / CA_FILE
     cert = arguments.etcd_cert or folder / own.certificate_file
@@ -85,15 +87,15 @@ def execute(arguments: argparse.Namespace) -> None:
     data_dir = arguments.data_dir or Path("/var/lib/etcd", own.name)
     if arguments.join:
         asyncio.run(_join(own, members, data_dir, (ca, cert, key)))
-    timeout_ms = election_ms(lease_s(read))
+    timeout_ms = election_timeout_ms(etcd_lease_ttl_s(read))
     files = {"data_dir": data_dir, "ca": ca, "cert": cert, "key": key}
-    configuration = configuration_of(
-        own, members, **files, joins=arguments.join, timeout_ms=timeout_ms
+    configuration = build_member_config(
+        own, members, **files, join=arguments.join, timeout_ms=timeout_ms
     )
     print("# For etcd 3.4 or later: etcd --config-file FILE")
     print(f"# It fits round trips of up to {timeout_ms // 10} ms between the machines.")
     print("# For longer ones, raise HEARTBEAT_INTERVAL in the license, and print this again.")
-    print(*as_yaml(configuration), sep="\n")
+    print(*format_yaml(configuration), sep="\n")
     for missing in [each for each in dict.fromkeys([ca, cert, key]) if not each.exists()]:
         _say(f"{missing} is missing; see `palserver etcd-certificates --help`.")
     run = [word for each in arguments.license for word in ("--license", each)]
@@ -105,11 +107,14 @@ def execute(arguments: argparse.Namespace) -> None:
 
 
 async def _join(
-    own: Member, members: Sequence[Member], data_dir: Path, certificates: tuple[Path, Path, Path]
+    own: EtcdMember,
+    members: Sequence[EtcdMember],
+    data_dir: Path,
+    certificates: tuple[Path, Path, Path],
 ) -> None:
-    from palserver.triad.configuration import read_tls
-    from palserver.triad.etcd.client import Etcd
-    from palserver.triad.etcd.versions import ask_peers
+    from palserver.triad.configuration import load_client_tls
+    from palserver.triad.etcd.client import EtcdClient
+    from palserver.triad.etcd.versions import query_peers
     from palserver.triad.managed_etcd.membership import replace_lost_member
 
     # Without this check a member that is merely stopped would remove itself.
@@ -122,10 +127,10 @@ async def _join(
     except OSError as error:
         advice = "Run this command as root, or as the account of etcd."
         raise ConfigError(f"Cannot read {data_dir}: {error.strerror}.", advice=advice) from error
-    others, tls = [each for each in members if each != own], read_tls(*certificates)
-    for name, running in sorted((await ask_peers(others, tls)).items()):
+    others, tls = [each for each in members if each != own], load_client_tls(*certificates)
+    for name, running in sorted((await query_peers(others, tls)).items()):
         _say(f"{name} runs etcd {running.member}. The new member needs the same minor version.")
-    etcd = Etcd([each.url() for each in others], "", timeout_s=TIMEOUT_S, tls=tls)
+    etcd = EtcdClient([each.url() for each in others], "", timeout_s=TIMEOUT_S, tls=tls)
     try:
         await replace_lost_member(etcd, own, members, _say)
     finally:

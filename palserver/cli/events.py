@@ -13,11 +13,18 @@ from typing import Any
 
 from palclient.errors import ConfigError
 from palclient.text.excerpt import escape_as_word, escape_unprintable
-from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.events.event import LAST_US, TIME_FORMS, Query, local_time, read_time, who
+from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.events.event import (
+    MAX_TIMESTAMP_US,
+    TIME_FORMATS,
+    EventQuery,
+    format_local_time,
+    format_user_host,
+    parse_time,
+)
 from palserver.events.file import read_events
-from palserver.model.problems import utc_text
-from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.model.problems import format_utc
+from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.triad.replication import local_copy
 
 SUMMARY = "list checkouts, check-ins, borrowing, denials with their causes, and admin actions"
@@ -29,16 +36,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--user", default="", help="filter by user")
     add("--feature", default="", help="filter by feature")
     add("--denied", action="store_true", help="show only denials")
-    add("--since", metavar="TIME", type=_time, default=0, help=f"start time: {TIME_FORMS}")
-    add("--until", metavar="TIME", type=_end, default=LAST_US, help="end time")
+    add("--since", metavar="TIME", type=_time, default=0, help=f"start time: {TIME_FORMATS}")
+    add("--until", metavar="TIME", type=_end, default=MAX_TIMESTAMP_US, help="end time")
     add("--last", metavar="N", type=_count, default=sys.maxsize, help="show only the last N events")
     add("--json", action="store_true", help="print the events as JSON")
-    add_state_dir(parser)
+    add_state_dir_argument(parser)
 
 
 def _time(text: str, *, is_end: bool = False) -> int:
     try:
-        return read_time(text, time.time(), is_end=is_end)
+        return parse_time(text, time.time(), is_end=is_end)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -57,7 +64,7 @@ def execute(arguments: argparse.Namespace) -> None:
     """Print the events, the oldest first. The server need not run."""
     if arguments.since > arguments.until:
         raise ConfigError("--since is after --until.", advice="Swap them.")
-    query = Query(
+    query = EventQuery(
         user=arguments.user,
         feature=arguments.feature,
         kinds=("denial",) if arguments.denied else (),
@@ -66,7 +73,7 @@ def execute(arguments: argparse.Namespace) -> None:
     )
     lines: list[str] = []
     missing: dict[str, None] = {}
-    for page in _pages(administered_dir(arguments), query, arguments.last):
+    for page in _pages(resolve_state_dir(arguments), query, arguments.last):
         lines += map(_as_json if arguments.json else _as_text, page["events"])
         missing |= dict.fromkeys(page["missing"])
     lines.reverse()
@@ -80,16 +87,19 @@ def execute(arguments: argparse.Namespace) -> None:
         print("No event matches.", file=sys.stderr)
 
 
-def _pages(folder: Path, query: Query, left: int) -> Iterator[Mapping[str, Any]]:
+def _pages(folder: Path, query: EventQuery, left: int) -> Iterator[Mapping[str, Any]]:
     """Yield the events in pages, the newest first, so that no answer is large."""
     while left:
         query = replace(query, limit=min(query.limit, left))
         try:
             page = send_command(folder, "events", **asdict(query))
-        except NotRunning:
+        except ServerNotRunningError:
             alone = "The events of the other two servers are missing: this one does not run."
             events = [each | {"server": ""} for each in read_events(folder, query)]
-            page = {"events": events, "missing": [alone] * (folder / local_copy.FILE).exists()}
+            page = {
+                "events": events,
+                "missing": [alone] * (folder / local_copy.LOCAL_COPY_FILE).exists(),
+            }
         yield page
         if len(page["events"]) < query.limit:
             return
@@ -98,13 +108,13 @@ def _pages(folder: Path, query: Query, left: int) -> Iterator[Mapping[str, Any]]
 
 def _as_json(event: Mapping[str, Any]) -> str:
     members = {name: value for name, value in event.items() if name != "at_us"}
-    return json.dumps({"time": utc_text(event["at_us"] / 1e6), **members})
+    return json.dumps({"time": format_utc(event["at_us"] / 1e6), **members})
 
 
 def _as_text(event: Mapping[str, Any]) -> str:
     seats = f"({event['seats']} seats) " if event["seats"] > 1 else ""
     return (
-        f"{local_time(event['at_us'] / 1e6)}  {event['kind']:<8}"
-        f"  {escape_as_word(event['feature'])}  {who(event)}  {escape_as_word(event['address'])}"
+        f"{format_local_time(event['at_us'] / 1e6)}  {event['kind']:<8}"
+        f"  {escape_as_word(event['feature'])}  {format_user_host(event)}  {escape_as_word(event['address'])}"
         f"  {seats}{escape_unprintable(event['detail'])}"
     ).rstrip()

@@ -17,9 +17,9 @@ from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_single_machine_hostid
 from palclient.secrecy import hide_secrets
 from palserver.cli import run, settings_file
-from palserver.cli.arguments import path
+from palserver.cli.arguments import parse_path
 from palserver.config.host.machine import resolve_local_addresses
-from palserver.config.settings import KEY_FILE
+from palserver.config.settings import SERVER_KEY_FILE
 from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 
 SUMMARY = "create this server's key, settings file and license request"
@@ -30,8 +30,10 @@ REQUEST_FILE = "request.json"
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add = parser.add_argument
-    meaning = f"output directory; an existing {KEY_FILE} or {settings_file.NAME} is kept"
-    add("folder", metavar="DIR", type=path, help=meaning)
+    meaning = (
+        f"output directory; an existing {SERVER_KEY_FILE} or {settings_file.SETTINGS_FILE} is kept"
+    )
+    add("folder", metavar="DIR", type=parse_path, help=meaning)
     add(
         "--name",
         metavar="HOST",
@@ -53,7 +55,7 @@ def execute(arguments: argparse.Namespace) -> None:
         server = Server(name=name, hostid=hostid, port=arguments.port, key=_keep_key(folder))
         for file in REQUEST_FILE, _request_file_of(name):
             (folder / file).write_bytes(server.as_request())
-        flags = _keep_settings(folder / settings_file.NAME, _find_listen(name))
+        flags = _keep_settings(folder / settings_file.SETTINGS_FILE, _find_listen(name))
     except OSError as error:
         raise ConfigError(
             f"Cannot write {error.filename or folder}: {explain(error)}.",
@@ -93,7 +95,7 @@ def _request_file_of(host: str) -> str:
 
 def _keep_key(folder: Path) -> str:
     """Return the public key of the folder, which gets one if it has none."""
-    file = folder / KEY_FILE
+    file = folder / SERVER_KEY_FILE
     if os.path.lexists(file):
         try:
             key = read_key(str(file))
@@ -124,13 +126,13 @@ def _keep_settings(file: Path, listen: str | None) -> list[str]:
     flags = ["--config", str(file)]
     if not os.path.lexists(file):
         values = {"license": ".", **({"listen": listen} if listen else {})}
-        file.write_text(settings_file.template(run.new_parser(), values), "utf-8")
+        file.write_text(settings_file.render_template(run.build_parser(), values), "utf-8")
         file.chmod(0o644)  # whatever the umask, the account of a service must read it
         print(f"Wrote the settings {file}{f', which include --listen {listen}' * bool(listen)}.")
         return flags
     print(f"Kept the settings {file}.")
     try:
-        has_listen = "listen" in settings_file.read(file, run.new_parser())
+        has_listen = "listen" in settings_file.read(file, run.build_parser())
     except ConfigError as error:
         _warn(error.message)
         return flags

@@ -12,9 +12,15 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.platforms.files import make_private_directory
-from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.state_dir.admin_channel import NotRunning, send_command
-from palserver.state_dir.password import LONGEST, SHORTEST, Password, last_password, write_password
+from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
+from palserver.state_dir.password import (
+    MAX_PASSWORD_LENGTH,
+    MIN_PASSWORD_LENGTH,
+    PasswordHash,
+    read_password_or_default,
+    write_password,
+)
 
 SUMMARY = "set the console password, from a prompt or one line of standard input"
 
@@ -26,18 +32,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--remove", action="store_true", help="remove the password, which disables login"
     )
-    add_state_dir(parser)
+    add_state_dir_argument(parser)
 
 
 def execute(arguments: argparse.Namespace) -> None:
     """Store the hash. A running server passes it on to the others of its triad."""
-    folder = administered_dir(arguments)
+    folder = resolve_state_dir(arguments)
     text = None if arguments.remove else _ask()
-    password = last_password(folder).changed(text, time.time())
+    password = read_password_or_default(folder).with_new_password(text, time.time())
     done = f"The password is {'removed' if text is None else 'set'}"
     try:
         result = send_command(folder, "password", **asdict(password))
-    except NotRunning:
+    except ServerNotRunningError:
         _write(folder, password)
         print(f"{done} for the state folder {folder}. No server runs with it now.")
         return
@@ -46,7 +52,7 @@ def execute(arguments: argparse.Namespace) -> None:
         print(f"Warning: {sentence}", file=sys.stderr)
 
 
-def _write(folder: Path, password: Password) -> None:
+def _write(folder: Path, password: PasswordHash) -> None:
     try:
         make_private_directory(folder)
     except OSError as error:
@@ -61,13 +67,17 @@ def _ask() -> str:
             if text != getpass.getpass("The same again: "):
                 raise ConfigError("The two passwords differ.", advice=_UNCHANGED)
         else:
-            text = sys.stdin.buffer.readline(8 * LONGEST).decode("utf-8-sig").rstrip("\r\n")
+            text = (
+                sys.stdin.buffer.readline(8 * MAX_PASSWORD_LENGTH)
+                .decode("utf-8-sig")
+                .rstrip("\r\n")
+            )
     except EOFError:
         text = ""
     except UnicodeError:
         raise ConfigError("The password is not in UTF-8.", advice=_UNCHANGED) from None
-    if not SHORTEST <= len(text.strip()) <= LONGEST:
-        wanted = f"A password must have {SHORTEST} to {LONGEST} characters."
+    if not MIN_PASSWORD_LENGTH <= len(text.strip()) <= MAX_PASSWORD_LENGTH:
+        wanted = f"A password must have {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters."
         raise ConfigError(wanted, advice=_UNCHANGED)
     if any(char < " " for char in text.strip()):
         wanted = "The password has a control character, which a browser cannot send."

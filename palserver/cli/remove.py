@@ -9,7 +9,7 @@ from functools import partial
 
 from palclient.errors import PalError
 from palclient.text.excerpt import escape_as_word, escape_unprintable
-from palserver.cli.arguments import add_state_dir, administered_dir
+from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.state_dir.admin_channel import send_command
 
 SUMMARY = "release a user's seats"
@@ -25,14 +25,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("user", metavar="USER", help="user name, or USER@HOST")
     parser.add_argument("host", metavar="HOST", nargs="?", help="host name (default: all hosts)")
     parser.add_argument("--force", action="store_true", help="also release borrowed seats")
-    add_state_dir(parser)
+    add_state_dir_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def execute(arguments: argparse.Namespace) -> None:
     """Ask the server, and print what it has freed. Raises PalError if that is nothing."""
     feature, user, host = arguments.feature, arguments.user, arguments.host
-    folder = administered_dir(arguments)
+    folder = resolve_state_dir(arguments)
     remove = partial(send_command, folder, "remove", feature=feature, force=arguments.force)
     result = remove(user=user, host=host)
     # USER@HOST, as `status --usage` prints it. A user's own name may have an @, so that goes first.

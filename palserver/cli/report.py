@@ -12,11 +12,11 @@ from datetime import date
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
-from palserver.cli.arguments import add_state_dir, administered_dir
-from palserver.history.groups import has_host_groups, recall_groups
-from palserver.history.page import as_html
-from palserver.history.report import as_csv, as_text, gather
-from palserver.state_dir.admin_channel import NotRunning, send_command
+from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.history.groups import has_host_groups, load_groups
+from palserver.history.page import format_html
+from palserver.history.report import build_report, format_csv, format_text
+from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.triad.replication import local_copy
 
 SUMMARY = "show peak usage, hours and denials by feature, user and day"
@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--json", action="store_true", help="print the report as JSON")
     add("--csv", metavar="FILE", help="write the report as CSV; - writes to standard output")
     add("--html", metavar="FILE", help="write the report as a single HTML page with charts")
-    add_state_dir(parser)
+    add_state_dir_argument(parser)
 
 
 def _day(text: str) -> str:
@@ -58,32 +58,39 @@ def _day(text: str) -> str:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Print or write the report. The server need not run."""
-    folder, since, until = administered_dir(arguments), arguments.since or "", arguments.until or ""
+    folder, since, until = (
+        resolve_state_dir(arguments),
+        arguments.since or "",
+        arguments.until or "",
+    )
     if since > until > "":
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
     _check_targets(arguments)
-    options = recall_groups(folder) if arguments.by_group else None
+    options = load_groups(folder) if arguments.by_group else None
     try:
         hosts = has_host_groups(options)
         others = send_command(folder, "history", since=since, until=until, hosts=hosts)
-    except NotRunning:
+    except ServerNotRunningError:
         alone = "The history of the other two servers is missing: this one does not run."
-        others = {"rows": [], "missing": [alone] if (folder / local_copy.FILE).exists() else []}
-    report = gather(folder, others, since, until, options)
+        others = {
+            "rows": [],
+            "missing": [alone] if (folder / local_copy.LOCAL_COPY_FILE).exists() else [],
+        }
+    report = build_report(folder, others, since, until, options)
     for sentence in report.missing:
         print(f"Warning: {sentence}", file=sys.stderr)
     if arguments.csv is not None:
         # Without the mark Excel reads the file in the system's code page.
-        _write(arguments.csv, as_csv(report), "utf-8-sig")
+        _write(arguments.csv, format_csv(report), "utf-8-sig")
     if arguments.html is not None:
-        _write(arguments.html, as_html(report), "utf-8")
+        _write(arguments.html, format_html(report), "utf-8")
     if arguments.json:
         members = asdict(report)
         if report.groups is None:
             del members["groups"]
         print(json.dumps(members))
     elif arguments.csv is None and arguments.html is None:
-        print(as_text(report))
+        print(format_text(report))
 
 
 def _check_targets(arguments: argparse.Namespace) -> None:

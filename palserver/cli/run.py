@@ -16,13 +16,18 @@ from typing import Any
 from palclient.errors import ConfigError
 from palclient.secrecy import MIN_SECRET_LENGTH
 from palserver.cli import etcd_config, settings_file
-from palserver.cli.arguments import Parser, add_license, add_state_dir, path
-from palserver.config.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Origin, Settings
+from palserver.cli.arguments import (
+    RaisingArgumentParser,
+    add_license_argument,
+    add_state_dir_argument,
+    parse_path,
+)
+from palserver.config.settings import DEFAULT_TTL_S, DEFAULT_WARN_DAYS, Settings, SettingsOrigin
 from palserver.install import systemd
 from palserver.model.roles import ROLES
 from palserver.state_dir.directory import default_state_dir
 from palserver.triad.etcd.member_config import DEFAULT_PORT
-from palserver.wire.codec import TTL_LIMIT_S
+from palserver.wire.codec import MAX_REQUESTED_TTL_S
 
 SUMMARY = "run the license server until it is stopped"
 
@@ -36,11 +41,9 @@ OBJECTS_PER_COLLECTION = 20_000
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add a flag for each member of `Settings`."""
     add = parser.add_argument
-    meaning = (
-        f"settings file with these flags as keys, such as the {settings_file.NAME} from `init`"
-    )
-    add("--config", metavar="FILE", type=path, help=meaning)
-    add_license(parser, required=False)
+    meaning = f"settings file with these flags as keys, such as the {settings_file.SETTINGS_FILE} from `init`"
+    add("--config", metavar="FILE", type=parse_path, help=meaning)
+    add_license_argument(parser, required=False)
     for flag, meaning in {
         "--options": "options file (default: from the VENDOR line, or "
         "VENDOR.opt next to the license)",
@@ -49,13 +52,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--tls-cert": "enable TLS with this certificate chain (PEM)",
         "--tls-key": "the certificate's private key, if stored separately",
     }.items():
-        add(flag, metavar="FILE", type=key_file if flag == "--access-keys" else path, help=meaning)
+        add(
+            flag,
+            metavar="FILE",
+            type=key_file if flag == "--access-keys" else parse_path,
+            help=meaning,
+        )
     add(
         "--allow-plain",
         action="store_true",
         help="with --tls-cert, also accept unencrypted connections on the same port",
     )
-    add_state_dir(parser)
+    add_state_dir_argument(parser)
     add(
         "--listen",
         metavar="ADDRESS",
@@ -139,7 +147,7 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
         "--etcd-key": "the certificate's private key, if stored separately",
         "--etcd-login": "file containing NAME:PASSWORD, if etcd requires authentication",
     }.items():
-        add(flag, metavar="FILE", type=path, help=meaning)
+        add(flag, metavar="FILE", type=parse_path, help=meaning)
 
 
 def key_file(text: str) -> Path:
@@ -149,13 +157,15 @@ def key_file(text: str) -> Path:
     if len(text) >= MIN_SECRET_LENGTH and not is_path:
         wanted = "must name a file with one key on each line, not a key; there is no such file"
         raise argparse.ArgumentTypeError(wanted)
-    return path(text)
+    return parse_path(text)
 
 
 def seconds(text: str) -> float:
     """Read a ttl."""
-    if not SHORTEST_TTL_S <= float(text) <= TTL_LIMIT_S:
-        raise argparse.ArgumentTypeError(f"must be {SHORTEST_TTL_S} to {TTL_LIMIT_S:g}, got {text}")
+    if not SHORTEST_TTL_S <= float(text) <= MAX_REQUESTED_TTL_S:
+        raise argparse.ArgumentTypeError(
+            f"must be {SHORTEST_TTL_S} to {MAX_REQUESTED_TTL_S:g}, got {text}"
+        )
     return float(text)
 
 
@@ -183,16 +193,16 @@ def address(text: str) -> str:
         raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}") from None
 
 
-def new_parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     """Return a parser of these flags alone."""
-    parser = Parser(prog="palserver run", allow_abbrev=False)
+    parser = RaisingArgumentParser(prog="palserver run", allow_abbrev=False)
     add_arguments(parser)
     return parser
 
 
 def _given(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the values of the flags that were given."""
-    defaults = vars(new_parser().parse_args([]))
+    defaults = vars(build_parser().parse_args([]))
     return {k: v for k, v in vars(arguments).items() if k in defaults and v != defaults[k]}
 
 
@@ -204,16 +214,16 @@ def _outrank(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, A
 
 
 def _read_file(given: Mapping[str, Any]) -> dict[str, Any]:
-    return settings_file.read(given["config"], new_parser()) if "config" in given else {}
+    return settings_file.read(given["config"], build_parser()) if "config" in given else {}
 
 
-def named_values(arguments: argparse.Namespace) -> dict[str, Any]:
+def read_explicit_settings(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return what the flags and their file set, without defaults. Raises ConfigError."""
     given = _given(arguments)
     return _outrank(_read_file(given), given)
 
 
-def settings_of(arguments: argparse.Namespace) -> Settings:
+def load_settings(arguments: argparse.Namespace) -> Settings:
     """Return the settings that the flags and their file give. Raises ConfigError."""
     return _load(_given(arguments), tuple(getattr(arguments, "overridden", ())))
 
@@ -223,7 +233,7 @@ def _load(
 ) -> Settings:
     """Return the settings of the ``given`` values, and of ``more`` flags that outrank them."""
     if more:
-        further = _given(new_parser().parse_args(more))
+        further = _given(build_parser().parse_args(more))
         # Another file stands for itself, as it would in a service that is installed with it.
         if further.get("config") not in {None, given.get("config")}:
             given, overridden = {k: v for k, v in given.items() if k == "state_dir"}, ()
@@ -238,7 +248,9 @@ def _load(
         if "config" in given:
             advice = "For the licenses in the folder of this file, add the line: license = ."
             raise ConfigError(f"{given['config']} names no license.", advice=advice)
-        advice = f"Add --config with the {settings_file.NAME} of `init`, or --license PATH."
+        advice = (
+            f"Add --config with the {settings_file.SETTINGS_FILE} of `init`, or --license PATH."
+        )
         raise ConfigError("--license or --config is required.", advice=advice)
     replaced_keys = [k.replace("_", "-") for k, v in in_file.items() if v != values.get(k, False)]
     first, *others = values.pop("license")
@@ -248,20 +260,20 @@ def _load(
         license=first,
         more_licenses=tuple(others),
         overridden=overridden,
-        origin=Origin(given.keys(), replaced_keys, partial(_load, given, overridden)),
+        origin=SettingsOrigin(given.keys(), replaced_keys, partial(_load, given, overridden)),
     )
 
 
-def flags_of(settings: Settings) -> list[str]:
+def settings_to_flags(settings: Settings) -> list[str]:
     """Return the flags that give these settings. What their file says stays in the file."""
-    values = settings.values()
+    values = settings.as_dict()
     if settings.config and settings.origin:
         values = {name: value for name, value in values.items() if name in settings.origin.flags}
     overridden = [word for flag, value in settings.overridden for word in (flag, str(value))]
     return [*overridden, *_as_flags(values)]
 
 
-def given_flags(arguments: argparse.Namespace) -> list[str]:
+def arguments_to_flags(arguments: argparse.Namespace) -> list[str]:
     """Return the flags that were given, with absolute paths."""
     return _as_flags(_given(arguments))
 
@@ -280,10 +292,10 @@ def _as_flags(values: Mapping[str, Any]) -> list[str]:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Serve until a signal stops the server."""
-    from palserver.process import Server
+    from palserver.process import LicenseServer
 
     gc.set_threshold(OBJECTS_PER_COLLECTION)
-    server = Server(settings_of(arguments), on_ready=systemd.notify_ready)
+    server = LicenseServer(load_settings(arguments), on_ready=systemd.notify_ready)
     for each in signal.Signals:
         if each.name in {"SIGINT", "SIGTERM", "SIGBREAK"}:
             signal.signal(each, lambda *_: server.stop())

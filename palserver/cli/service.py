@@ -12,12 +12,17 @@ from typing import TYPE_CHECKING
 from palclient.errors import ConfigError, PalError
 from palserver.cli import run
 from palserver.install import systemd
-from palserver.install.account import create_missing, find_unreadable, find_unwritable, hand_over
-from palserver.install.program import Installed
-from palserver.state_dir.directory import SERVICE_FOLDER
+from palserver.install.account import (
+    chown_private_files,
+    ensure_account,
+    find_unreadable,
+    find_unwritable,
+)
+from palserver.install.program import InstalledService
+from palserver.state_dir.directory import SERVICE_STATE_DIR
 
 if TYPE_CHECKING:
-    from palserver.config.files.loader import Files
+    from palserver.config.files.loader import LoadedFiles
 
 SUMMARY = "print or install a service that runs `palserver run` with these flags"
 
@@ -90,21 +95,21 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
         print(f"Removed {systemd.uninstall(name)}. The state folder stays.")
         return
     if arguments.license is None and arguments.config is None:
-        arguments.license = [systemd.USUAL_LICENSE]
-        print(f"Without --license the service reads {systemd.USUAL_LICENSE}.", file=sys.stderr)
+        arguments.license = [systemd.DEFAULT_LICENSE]
+        print(f"Without --license the service reads {systemd.DEFAULT_LICENSE}.", file=sys.stderr)
     installed = systemd.read_installed(name)
-    old = service_settings.read_old(installed)
+    old = service_settings.load_installed_settings(installed)
     kept_user = installed.user if installed and arguments.config else None
     user = arguments.user or kept_user or _own_account()
     # The state folder of the earlier account would be closed to another one.
     same = old if installed and installed.user == user else None
-    state_dir = SERVICE_FOLDER.with_name(name) if arguments.user or kept_user else None
-    settings = service_settings.new_settings(arguments, same, state_dir)
-    flags = run.flags_of(settings)
+    state_dir = SERVICE_STATE_DIR.with_name(name) if arguments.user or kept_user else None
+    settings = service_settings.build_settings(arguments, same, state_dir)
+    flags = run.settings_to_flags(settings)
     folder = str(settings.state_dir)
-    shown = service_settings.hide_misplaced_keys([*flags, folder, user], settings)
-    unit = systemd.unit(flags, settings.state_dir, user)
-    service_settings.warn_of_losses(old, settings)
+    shown = service_settings.redact_keys([*flags, folder, user], settings)
+    unit = systemd.render_unit(flags, settings.state_dir, user)
+    service_settings.warn_about_dropped_settings(old, settings)
     if installed and installed.user != user:
         service_settings.warn(
             f"The service will run as {user}, not as {installed.user}. To keep that account, repeat"
@@ -112,14 +117,14 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
         )
     if not arguments.install:
         shown_flags = [shown[each] for each in flags]
-        print(systemd.unit(shown_flags, Path(shown[folder]), shown[user]), end="")
+        print(systemd.render_unit(shown_flags, Path(shown[folder]), shown[user]), end="")
         return
-    files = service_settings.check_start(old, settings)
+    files = service_settings.validate_startup(old, settings)
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
     print(f"Installed {path}.")
     print(f"`systemctl status {name}` shows whether it serves.")
-    print(*service_settings.describe_needs(files), sep="\n")
-    service_settings.warn_of_files(files)
+    print(*service_settings.describe_requirements(files), sep="\n")
+    service_settings.print_config_warnings(files)
     if files.key_path and find_unreadable(user, [files.key_path]):
         service_settings.warn(
             f"The account {user} cannot read {files.key_path}, so applications that check"
@@ -127,19 +132,23 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
         )
 
 
-def _prepare_account(name: str, user: str, files: Files, installed: Installed | None) -> None:
+def _prepare_account(
+    name: str, user: str, files: LoadedFiles, installed: InstalledService | None
+) -> None:
     """Give the account its files. Raises PalError if the service could not start with it."""
-    needed = [*map(Path, (*files.license_paths, *files.paths)), *files.settings.paths()]
+    needed = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
     if not files.license.is_triad:  # it starts without the etcd that the installer has found
         needed = [each for each in needed if each != files.settings.etcd_program]
     key = [files.key_path] if files.key_path else []
     folders = {Path(each).parent for each in files.license_paths}
-    if create_missing(user):
+    if ensure_account(user):
         print(f"Created the account {user}.")
     # Files in other folders, such as a certificate of the machine, may have other readers.
-    for path in hand_over(user, [each for each in (*needed, *key) if each.parent in folders]):
+    for path in chown_private_files(
+        user, [each for each in (*needed, *key) if each.parent in folders]
+    ):
         print(f"{path} now belongs to {user}.")
-    if systemd.has_added_rights(name):
+    if systemd.has_privilege_overrides(name):
         return
     # A server starts without the key, unless that opens etcd. But one that signs its answers today
     # must go on signing.
@@ -153,7 +162,7 @@ def _prepare_account(name: str, user: str, files: Files, installed: Installed | 
         )
     folder = files.settings.state_dir
     # systemd itself makes a folder there, and gives it to the account.
-    if folder.parent != SERVICE_FOLDER.parent and (closed := find_unwritable(user, folder)):
+    if folder.parent != SERVICE_STATE_DIR.parent and (closed := find_unwritable(user, folder)):
         raise PalError(
             f"The account {user} cannot write {closed}. No service was changed.",
             advice=f"Create the state folder {folder}, and give it to {user} with chown.",

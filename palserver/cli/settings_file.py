@@ -20,7 +20,7 @@ from palclient.secrecy import register_safe_path
 from palclient.text.decoding import decode_chunks, make_line_error, split_text
 from palclient.text.source import FileFormatSpec, read_source
 
-NAME = "palserver.ini"
+SETTINGS_FILE = "palserver.ini"
 SECTION = "palserver"
 
 _FILE = FileFormatSpec(content="settings", limit_bytes=1 << 20, error=ConfigError, save_as="UTF-8")
@@ -44,7 +44,7 @@ class _Entry(NamedTuple):
     text: str
 
 
-def keys_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Action]:
+def get_actions_by_key(parser: argparse.ArgumentParser) -> dict[str, argparse.Action]:
     """Return the flags that a file can set, by their keys."""
     # Argparse has no public way to list what a parser accepts.
     actions = [each for each in parser._actions if each.dest not in {"help", "config"}]  # noqa: SLF001
@@ -53,7 +53,7 @@ def keys_of(parser: argparse.ArgumentParser) -> dict[str, argparse.Action]:
 
 def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
     """Return the values as the parser would store them. Blocks. Raises ConfigError."""
-    actions, lines = keys_of(parser), dict[str, int]()
+    actions, lines = get_actions_by_key(parser), dict[str, int]()
     values: dict[str, Any] = {}
     for line, key, text in _entries(path, actions):
         action = actions[key]
@@ -164,10 +164,10 @@ def _convert(action: argparse.Action, text: str, folder: Path) -> Any:
     return list(map(parse, words)) if _is_list(action) else parse(words[0])
 
 
-def template(parser: argparse.ArgumentParser, values: Mapping[str, str]) -> str:
+def render_template(parser: argparse.ArgumentParser, values: Mapping[str, str]) -> str:
     """Return a file with these values by their keys, and all other keys as comments."""
     lines = [_HEAD, f"[{SECTION}]"]
-    for key, action in keys_of(parser).items():
+    for key, action in get_actions_by_key(parser).items():
         if action.help != argparse.SUPPRESS:
             meaning = (action.help or "") % vars(action)
             if action.dest == "state_dir":  # its help has the default of this user, not the service

@@ -14,8 +14,8 @@ from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import make_private, open_private
 from palserver.cli import run, service_settings
 from palserver.config.settings import Settings
-from palserver.install.program import Installed, own_command, split_windows_command
-from palserver.state_dir.directory import SERVICE_FOLDER, default_state_dir, make_own_folder
+from palserver.install.program import InstalledService, get_palserver_command, split_windows_command
+from palserver.state_dir.directory import SERVICE_STATE_DIR, create_state_dir, default_state_dir
 
 assert sys.platform == "win32"
 
@@ -50,16 +50,16 @@ def execute(arguments: argparse.Namespace) -> None:
     if arguments.license is None and arguments.config is None:
         advice = "Add --config FILE, or --license FILE."
         raise ConfigError("The service needs a license file.", advice=advice)
-    state_dir = SERVICE_FOLDER.with_name(name)
+    state_dir = SERVICE_STATE_DIR.with_name(name)
     if arguments.hosted:
         with _explained("run as a service"):
             services.host(name, lambda on_ready: _Hosted(arguments, state_dir, on_ready))
     elif arguments.install:
         _install(name, arguments, state_dir)
     else:
-        settings = service_settings.new_settings(arguments, None, state_dir)
-        flags = run.flags_of(settings)
-        shown = service_settings.hide_misplaced_keys(flags, settings)
+        settings = service_settings.build_settings(arguments, None, state_dir)
+        flags = run.settings_to_flags(settings)
+        shown = service_settings.redact_keys(flags, settings)
         print(_command(name, [shown[each] for each in flags]))
 
 
@@ -69,13 +69,13 @@ class _Hosted:
     def __init__(
         self, arguments: argparse.Namespace, state_dir: Path, on_ready: Callable[[], None]
     ) -> None:
-        from palserver.process import Server
+        from palserver.process import LicenseServer
 
         with _noting_failure(arguments.state_dir or state_dir):
-            if "state_dir" not in run.named_values(arguments):
+            if "state_dir" not in run.read_explicit_settings(arguments):
                 arguments.state_dir = state_dir
-            self._settings = run.settings_of(arguments)
-        self._server = Server(self._settings, on_ready, waits_for_address=True)
+            self._settings = run.load_settings(arguments)
+        self._server = LicenseServer(self._settings, on_ready, wait_for_address=True)
         self.stop = self._server.stop
 
     def run(self) -> None:
@@ -95,7 +95,7 @@ def _noting_failure(folder: Path) -> Iterator[None]:
 
 
 def _command(name: str, flags: Sequence[str]) -> str:
-    words = [*own_command(), "service", "--hosted", f"--name={name}", *flags]
+    words = [*get_palserver_command(), "service", "--hosted", f"--name={name}", *flags]
     command = subprocess.list2cmdline(words)
     if command.count("%") > 1:
         raise ConfigError(
@@ -107,8 +107,8 @@ def _command(name: str, flags: Sequence[str]) -> str:
 
 def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     installed = _read_installed(name)
-    old = service_settings.read_old(installed)
-    settings = service_settings.new_settings(arguments, old, state_dir)
+    old = service_settings.load_installed_settings(installed)
+    settings = service_settings.build_settings(arguments, old, state_dir)
     had = installed.user.rpartition("\\")[2] if installed else ""
     is_kept = arguments.config and had.lower() in ACCOUNTS
     user = arguments.user or (had if is_kept else "LocalSystem")
@@ -118,20 +118,20 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
             advice="Set an account with a password in services.msc, after the installation.",
         )
     account, sids = ACCOUNTS[user.lower()]
-    flags = run.flags_of(settings)
-    service_settings.hide_misplaced_keys(flags, settings)  # for its warnings
+    flags = run.settings_to_flags(settings)
+    service_settings.redact_keys(flags, settings)  # for its warnings
     command, folder = _command(name, flags), settings.state_dir
-    service_settings.warn_of_losses(old, settings)
+    service_settings.warn_about_dropped_settings(old, settings)
     if had and had.lower() != user.lower():
         service_settings.warn(f"The service will run as {user}, not as {had}.")
-    files = service_settings.check_start(old, settings)
+    files = service_settings.validate_startup(old, settings)
     with _explained(f"install the service {name}"):
-        make_own_folder(folder)
+        create_state_dir(folder)
         earlier = services.read_command(name)
         _stop_ours(name)
         services.configure(name, command, account=account, description=DESCRIPTION)
         # A folder that has other uses keeps its permissions.
-        if folder.parent == SERVICE_FOLDER.parent or not any(folder.iterdir()):
+        if folder.parent == SERVICE_STATE_DIR.parent or not any(folder.iterdir()):
             for path in (folder, *folder.iterdir()):
                 make_private(path, also=sids)
         (folder / FAILURE).unlink(missing_ok=True)
@@ -146,8 +146,8 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     print(f"The service {name} runs as {account}, and starts at each boot. State folder: {folder}")
     if default_state_dir() != folder:
         print("Give the other commands of palserver that folder with --state-dir.")
-    print(*service_settings.describe_needs(files), sep="\n")
-    service_settings.warn_of_files(files)
+    print(*service_settings.describe_requirements(files), sep="\n")
+    service_settings.print_config_warnings(files)
 
 
 def _put_back(name: str, command: str, account: str) -> bool:
@@ -162,13 +162,13 @@ def _put_back(name: str, command: str, account: str) -> bool:
     return False
 
 
-def _read_installed(name: str) -> Installed | None:
+def _read_installed(name: str) -> InstalledService | None:
     with suppress(OSError):
         command = services.read_command(name) or ""
         if found := _find_ours(command):
             words = split_windows_command(command[found.end() :])
             flags = [each for each in words if not each.startswith("--name=")]
-            return Installed(flags, services.read_account(name))
+            return InstalledService(flags, services.read_account(name))
     return None
 
 

@@ -18,14 +18,14 @@ from palclient.licenses.file.model import LicenseFile
 from palserver.config.settings import Settings
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "etcd.json"
-VERSION = 1
+ETCD_MODE_FILE = "etcd.json"
+FORMAT_VERSION = 1
 
-MEMBER_FOLDER = "etcd"
+MANAGED_ETCD_DIR = "etcd"
 SEATS_FILE = "triad.db"
 
 
-def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
+def resolve_etcd_mode(settings: Settings, license_file: LicenseFile) -> Settings:
     """Return the settings, with ``with_etcd`` turned on if the server must run its own etcd member.
 
     That is so if the license ``read`` is for a triad, and the settings name no external etcd.
@@ -34,15 +34,15 @@ def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
     It also raises if this server last used an external etcd and ``--etcd`` is now missing, since
     that setting was probably deleted by mistake.
     """
-    if not read.is_triad:
+    if not license_file.is_triad:
         if settings.uses_etcd:
             flag = "--with-etcd" if settings.with_etcd else "--etcd"
             advice = f"Leave out {flag}, or ask the publisher for a license for three servers."
-            raise ConfigError(f"{read.path} has one SERVER line.", advice=advice)
+            raise ConfigError(f"{license_file.path} has one SERVER line.", advice=advice)
     elif not settings.uses_etcd:
         if settings.with_etcd is False:
             raise ConfigError(
-                f"{read.path} has three SERVER lines, and three servers need etcd.",
+                f"{license_file.path} has three SERVER lines, and three servers need etcd.",
                 advice="Remove the line with-etcd = no. Or run etcd yourself, as"
                 " `palserver etcd-config` prints it, and name it with --etcd URL,URL,URL.",
             )
@@ -56,12 +56,12 @@ def choose_etcd(settings: Settings, read: LicenseFile) -> Settings:
     return settings
 
 
-def note_choice(settings: Settings) -> None:
+def save_etcd_mode(settings: Settings) -> None:
     """Store whether this server runs its own member of etcd. A failed write is ignored."""
     if _read(settings.state_dir) is not bool(settings.with_etcd):
         with suppress(OSError):
-            members = {"version": VERSION, "with_etcd": bool(settings.with_etcd)}
-            write_json(settings.state_dir / NAME, members)
+            members = {"version": FORMAT_VERSION, "with_etcd": bool(settings.with_etcd)}
+            write_json(settings.state_dir / ETCD_MODE_FILE, members)
 
 
 def _check_past(folder: Path) -> None:
@@ -84,11 +84,11 @@ def _has_seats(folder: Path) -> bool:
 
 
 def _has_member(folder: Path) -> bool:
-    return any(map(os.path.isdir, (folder / MEMBER_FOLDER).glob("*/member")))
+    return any(map(os.path.isdir, (folder / MANAGED_ETCD_DIR).glob("*/member")))
 
 
 def _read(folder: Path) -> bool | None:
     with suppress(OSError, ValueError, LookupError, TypeError):
-        if isinstance(with_etcd := read_json(folder / NAME)["with_etcd"], bool):
+        if isinstance(with_etcd := read_json(folder / ETCD_MODE_FILE)["with_etcd"], bool):
             return with_etcd
     return None

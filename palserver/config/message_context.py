@@ -21,7 +21,7 @@ _FLAG = re.compile(
 )
 
 
-def name_keys(text: str, settings: Settings) -> str:
+def replace_flags_with_ini_keys(text: str, settings: Settings) -> str:
     """Reword a message so that it names lines of the settings file instead of command-line flags.
 
     For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". The message
@@ -29,7 +29,9 @@ def name_keys(text: str, settings: Settings) -> str:
     """
     if not settings.config:
         return text
-    flags = [each for each in _FLAG.finditer(text) if settings.is_of_file(each["key"] or "")]
+    flags = [
+        each for each in _FLAG.finditer(text) if settings.is_controlled_by_ini(each["key"] or "")
+    ]
     place = f" in {settings.config.name}"
     for flag in reversed(flags):
         setting = " = ".join(filter(None, flag.groups()))
@@ -39,7 +41,7 @@ def name_keys(text: str, settings: Settings) -> str:
 
 
 @contextmanager
-def fitting_errors(settings: Settings) -> Iterator[None]:
+def reword_errors(settings: Settings) -> Iterator[None]:
     """A context manager that rewords a PalError from its block to fit the server's setup.
 
     When the server has a settings file, a flag such as ``--listen`` in the text becomes "listen in
@@ -49,7 +51,7 @@ def fitting_errors(settings: Settings) -> Iterator[None]:
     try:
         yield
     except PalError as error:
-        message = name_keys(error.message, settings)
+        message = replace_flags_with_ini_keys(error.message, settings)
         # An administrator can read the file, and does not see why the service cannot.
         if (
             _is_denied(error)
@@ -57,7 +59,7 @@ def fitting_errors(settings: Settings) -> Iterator[None]:
         ):
             message += who
         error.args = (message,)
-        error.advice = name_keys(error.advice, settings)
+        error.advice = replace_flags_with_ini_keys(error.advice, settings)
         raise
 
 

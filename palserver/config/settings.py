@@ -1,7 +1,7 @@
 """The settings of ``palserver run``, and which of them a running server can change.
 
 A new setting needs a command-line flag in ``cli.run.add_arguments``, and a field of the same name
-in `Settings`. It can then be set in ``palserver.ini`` too. Add it to `REREAD` if it needs no
+in `Settings`. It can then be set in ``palserver.ini`` too. Add it to `RELOADABLE_SETTINGS` if it needs no
 restart.
 """
 
@@ -18,17 +18,17 @@ from palserver.model.timing import HOUR_S
 DEFAULT_TTL_S = 120.0
 DEFAULT_WARN_DAYS = 30
 
-KEY_FILE = "server.pem"
+SERVER_KEY_FILE = "server.pem"
 """The name of the file with a server's private signing key.
 
 ``palserver init`` writes it, and a server looks for it beside its license.
 """
 
-REREAD = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
-"""The settings that a reread puts in force; see `with_reread`. All others wait for a restart."""
+RELOADABLE_SETTINGS = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
+"""The settings that a reread puts in force; see `merge_reloadable_settings`. All others wait for a restart."""
 
 
-class Origin(NamedTuple):
+class SettingsOrigin(NamedTuple):
     """Where the settings came from, and how to read them again.
 
     Attributes:
@@ -41,7 +41,7 @@ class Origin(NamedTuple):
     """
 
     flags: Collection[str]
-    replaced_keys: Sequence[str]
+    overridden_keys: Sequence[str]
     reload: Callable[[Sequence[str]], Settings]
 
 
@@ -63,7 +63,7 @@ class Settings:
     state_dir: Path
     more_licenses: tuple[Path, ...] = ()
     overridden: tuple[tuple[str, Path], ...] = ()
-    origin: Origin | None = field(default=None, compare=False, repr=False)
+    origin: SettingsOrigin | None = field(default=None, compare=False, repr=False)
     options: Path | None = None
     listen: str | None = None
     ttl: float | None = None
@@ -98,12 +98,12 @@ class Settings:
         return self.with_etcd or bool(self.etcd)
 
     @property
-    def notice_s(self) -> float:
+    def warning_period_s(self) -> float:
         """How many seconds before a license or certificate ends the warnings begin."""
         return (DEFAULT_WARN_DAYS if self.warn_days is None else self.warn_days) * 24 * HOUR_S
 
     @property
-    def remarks(self) -> list[str]:
+    def override_warnings(self) -> list[str]:
         """Return a warning for each line of the settings file that the command line overrides.
 
         ``state-dir`` is left out, since `state_dir_alerts` has a warning of its own for it.
@@ -111,19 +111,19 @@ class Settings:
         return [
             f"{key} in {self.config} has no effect, since a flag of the command outranks it."
             " For a service, repeat `palserver service --install` without that flag."
-            for key in (self.origin.replaced_keys if self.origin else ())
+            for key in (self.origin.overridden_keys if self.origin else ())
             if key != "state-dir"
         ]
 
-    def is_of_file(self, key: str) -> bool:
+    def is_controlled_by_ini(self, key: str) -> bool:
         """Return whether the settings file decides the setting named ``key``, such as ``listen``.
 
         It does if the server has a settings file, and no command-line flag overrides that setting.
         """
         flags = self.origin.flags if self.origin else ()
-        return bool(self.config) and key in KEYS and key.replace("-", "_") not in flags
+        return bool(self.config) and key in INI_KEYS and key.replace("-", "_") not in flags
 
-    def values(self) -> dict[str, Any]:
+    def as_dict(self) -> dict[str, Any]:
         """Return all settings as a dictionary, such as ``{"ttl": 30.0, "state_dir": ...}``.
 
         The entry ``license`` is a tuple with the paths of all ``--license`` flags.
@@ -138,7 +138,7 @@ class Settings:
         return [*self.more_licenses, *(each for each in values if isinstance(each, Path))]
 
 
-KEYS = tuple(
+INI_KEYS = tuple(
     each.name.replace("_", "-")
     for each in fields(Settings)
     if each.name not in {"config", "more_licenses", "overridden", "origin"}
@@ -146,31 +146,33 @@ KEYS = tuple(
 """The names of the settings that the settings file may contain, such as ``state-dir``."""
 
 
-def with_reread(running: Settings, wanted: Settings) -> Settings:
+def merge_reloadable_settings(running: Settings, new: Settings) -> Settings:
     """Return the settings that a running server has after a reread.
 
     Settings that can change without a restart get their values from ``wanted``, the newly read
     settings. All others keep their values from ``running``.
     """
-    names = [*REREAD]
-    if wanted.server_key:  # without a restart, a server never stops signing its answers
+    names = [*RELOADABLE_SETTINGS]
+    if new.server_key:  # without a restart, a server never stops signing its answers
         names.append("server_key")
-    if running.tls_cert and wanted.tls_cert:  # nor does it begin or end TLS
+    if running.tls_cert and new.tls_cert:  # nor does it begin or end TLS
         names += ["tls_cert", "tls_key"]
-    return replace(running, origin=wanted.origin, **{name: getattr(wanted, name) for name in names})
+    return replace(running, origin=new.origin, **{name: getattr(new, name) for name in names})
 
 
-def differences(old: Settings, new: Settings) -> dict[str, str]:
+def diff_settings(old: Settings, new: Settings) -> dict[str, str]:
     """Return each setting that differs, by its name, with a text like "from 30 to 45"."""
-    before, after = old.values(), new.values()
+    before, after = old.as_dict(), new.as_dict()
     return {
-        name.replace("_", "-"): f"from {show_value(before[name])} to {show_value(after[name])}"
+        name.replace(
+            "_", "-"
+        ): f"from {format_setting(before[name])} to {format_setting(after[name])}"
         for name in before
         if before[name] != after[name] and name != "config"
     }
 
 
-def show_value(value: object) -> str:
+def format_setting(value: object) -> str:
     """Return the value of a setting as an administrator would write it."""
     if isinstance(value, bool):
         return "yes" if value else "no"
@@ -179,7 +181,7 @@ def show_value(value: object) -> str:
     return "the default" if value is None else f"{value:g}" if type(value) is float else str(value)
 
 
-def without_folders(text: str, settings: Settings, *more: str | None) -> str:
+def strip_directories(text: str, settings: Settings, *more: str | None) -> str:
     """Return a message with bare file names in place of paths, so that clients may see it.
 
     The folders of the paths in the settings are removed, and the folders of the paths in ``more``.

@@ -14,25 +14,25 @@ from pathlib import Path
 
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import parse_ipv6
-from palserver.config.settings import KEYS, Settings
+from palserver.config.settings import INI_KEYS, Settings
 from palserver.model.alerts import Alert
 
 _GLUED = "If two settings share a line, give each its own."
 
 _match_name = re.compile(r"(?![\w.-]{255})[\w-]{1,63}(?:\.[\w-]{1,63})*\.?", re.ASCII).fullmatch
 _find_unexpanded = re.compile(r"^~[\w.-]*|\$(?:env:|\{)?[A-Za-z_]\w*\}?|%[A-Za-z_][\w()]*%").search
-_find_key = re.compile(rf"(?:{'|'.join(KEYS).replace('-', '[-_]')})\s*=").search
+_find_key = re.compile(rf"(?:{'|'.join(INI_KEYS).replace('-', '[-_]')})\s*=").search
 
 
-def is_host(text: str) -> bool:
+def is_bare_host(text: str) -> bool:
     """Return whether a text is a bare host name or IP address, without a scheme, port or path."""
     return bool(_match_name(text) or parse_ipv6(text.strip("[]")))
 
 
-def slip_alerts(settings: Settings) -> Iterator[Alert]:
+def lint_settings(settings: Settings) -> Iterator[Alert]:
     """Yield a warning for each ``alias``, ``etcd-prefix`` or ``state-dir`` that looks wrong."""
     for word in settings.alias:
-        if not is_host(word):
+        if not is_bare_host(word):
             # Clients see the warning, and a URL may have a password.
             shown = format_excerpt(re.sub(r"[^/]*@", "***@", word))
             advice = "Write only the name, without a scheme, a port or a sign after it."
@@ -40,16 +40,16 @@ def slip_alerts(settings: Settings) -> Iterator[Alert]:
             yield Alert(kind="flags", text=f"{what} {_GLUED if '=' in word else advice}")
     if _find_key(settings.etcd_prefix or ""):
         yield Alert(kind="flags", text=f"Another setting is part of --etcd-prefix. {_GLUED}")
-    yield from state_dir_alerts(settings)
+    yield from lint_state_dir(settings)
 
 
-def state_dir_alerts(settings: Settings) -> Iterator[Alert]:
+def lint_state_dir(settings: Settings) -> Iterator[Alert]:
     """Warn if the state folder is probably not the one that the administrator has meant.
 
     One case is a ``--state-dir`` flag that overrides ``state-dir`` in the settings file. The other
     is a path that contains an unexpanded ``~`` or ``$HOME``, or another setting such as ``ttl=30``.
     """
-    if settings.config and settings.origin and "state-dir" in settings.origin.replaced_keys:
+    if settings.config and settings.origin and "state-dir" in settings.origin.overridden_keys:
         text = (
             f"state-dir in {settings.config.name} has no effect, since the flag --state-dir"
             " outranks it: the seats and the history are those of the flag's folder. A service has"

@@ -12,24 +12,24 @@ from starlette.responses import Response
 from palserver.console.page_request import PageRequest
 
 
-async def confirm_free(request: PageRequest) -> Response:
+async def confirm_release(request: PageRequest) -> Response:
     """Ask whether to free the seats that a user holds of a feature on one host."""
-    return request.page("free", 200, **_holder(request))
+    return request.render("free", 200, **_holder(request))
 
 
-async def free(request: PageRequest) -> Response:
+async def release_seats(request: PageRequest) -> Response:
     """Do what ``palserver remove`` does."""
     holder, force = _holder(request), bool(request.field("force"))
-    arguments = {**holder, "force": force, "by": request.by}
-    result: Mapping[str, Any] = await request.execute("remove", arguments)
+    arguments = {**holder, "force": force, "by": request.audit_identity}
+    result: Mapping[str, Any] = await request.run_command("remove", arguments)
     who, feature = "{user}@{host}".format_map(holder), holder["feature"]
     seats = sum(each["count"] for each in result["removed"])
     kept = " A borrowed seat stays; free it from its own row." if result["borrowed"] else ""
     if not seats:
         text = f"{who} holds no seat of {feature} any more.{kept}"
-        return request.message(409, "Nothing was freed", text)
+        return request.render_message(409, "Nothing was freed", text)
     text = f"{who} has lost {seats} seat{'s' * (seats != 1)} of {feature}.{kept}"
-    return request.message(200, "Freed", text)
+    return request.render_message(200, "Freed", text)
 
 
 def _holder(request: PageRequest) -> dict[str, str]:
@@ -39,16 +39,16 @@ def _holder(request: PageRequest) -> dict[str, str]:
 
 async def preview_reread(request: PageRequest) -> Response:
     """Show what the files on this server's disk would change."""
-    return _reread_page(request, await request.execute("reread", {"preview": True}))
+    return _reread_page(request, await request.run_command("reread", {"preview": True}))
 
 
 async def reread(request: PageRequest) -> Response:
     """Do what ``palserver reread`` does, if that is still what the visitor has seen."""
-    preview = await request.execute("reread", {"preview": True})
+    preview = await request.run_command("reread", {"preview": True})
     if request.field("seen") != _digest(preview):
         return _reread_page(request, preview, 409)
-    result = await request.execute(
-        "reread", {"force": bool(request.field("force")), "by": request.by}
+    result = await request.run_command(
+        "reread", {"force": bool(request.field("force")), "by": request.audit_identity}
     )
     return _reread_page(request, result, is_done=True)
 
@@ -56,7 +56,7 @@ async def reread(request: PageRequest) -> Response:
 def _reread_page(
     request: PageRequest, result: Mapping[str, Any], status: int = 200, *, is_done: bool = False
 ) -> Response:
-    return request.page(
+    return request.render(
         "reread",
         status,
         result=result,

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from palserver import clock
 from palserver.model.addresses import is_loopback
 from palserver.model.timing import HOUR_S
-from palserver.state_dir.password import Password
+from palserver.state_dir.password import PasswordHash
 
 SESSION_S = 12 * HOUR_S
 
@@ -22,13 +22,13 @@ FIRST_WAIT_S, LONGEST_WAIT_S = 15.0, 900.0
 TRIES_PER_MINUTE = 30
 """Wrong passwords from all other machines together. Each costs a quarter of a second."""
 
-DIRECT = "direct"
+LOCAL_CLIENT = "direct"
 """Stands for the address of each direct visitor."""
 
 _FORWARDING = ("forwarded", "x-forwarded", "x-real-ip", "x-client-ip", "x-original", "via")
 
 
-def is_direct(request: Request) -> bool:
+def is_local_request(request: Request) -> bool:
     """Whether the visitor is on this machine, and not behind a proxy that is."""
     try:
         host = urlsplit(f"//{request.headers.get('host', '')}").hostname or ""
@@ -47,14 +47,14 @@ def has_tls(request: Request) -> bool:
     return bool(request.scope["scheme"] == "https")
 
 
-class Throttle:
+class LoginThrottle:
     """Counts the tries of each address since its last right password."""
 
     def __init__(self) -> None:
         self._tries: dict[str, tuple[int, float]] = {}
         self._remote: deque[float] = deque(maxlen=TRIES_PER_MINUTE)
 
-    def admit(self, address: str) -> float:
+    def try_attempt(self, address: str) -> float:
         """Count a try and return 0, or return the seconds until the next one is allowed.
 
         It counts before the password is checked, so that many at once gain nothing.
@@ -63,23 +63,23 @@ class Throttle:
         self._tries = {each: was for each, was in self._tries.items() if was[1] + HOUR_S > now}
         count, free_at = self._tries.get(address, (0, now))
         # Other machines cannot lock out the one who sits at the server.
-        if address != DIRECT and len(self._remote) == TRIES_PER_MINUTE:
+        if address != LOCAL_CLIENT and len(self._remote) == TRIES_PER_MINUTE:
             free_at = max(free_at, self._remote[0] + 60)
         if free_at > now:
             return free_at - now
         beyond = min(count + 1 - FREE_TRIES, 10)
         wait_s = min(FIRST_WAIT_S * 2**beyond, LONGEST_WAIT_S) if beyond >= 0 else 0
         self._tries[address] = count + 1, now + wait_s
-        if address != DIRECT:
+        if address != LOCAL_CLIENT:
             self._remote.append(now)
         return 0.0
 
-    def forgive(self, address: str) -> None:
+    def reset(self, address: str) -> None:
         """Note a right password."""
         self._tries.pop(address, None)
 
 
-class Sessions:
+class SessionManager:
     """Signs the cookies. The key lasts for one run, and a signature for one password.
 
     A session is known by a random token, which its forms must repeat.
@@ -89,11 +89,11 @@ class Sessions:
         self._key = secrets.token_bytes(32)
         self._ended: dict[str, float] = {}
 
-    def begin(self, password: Password) -> str:
+    def create_cookie(self, password: PasswordHash) -> str:
         """Return the cookie of a new session."""
         return self._signer(password).dumps(secrets.token_urlsafe(24))
 
-    def token_of(self, cookie: str, password: Password) -> str:
+    def read_token(self, cookie: str, password: PasswordHash) -> str:
         """Return the token of a session that lasts; else an empty one."""
         try:
             token: str = self._signer(password).loads(cookie, max_age=int(SESSION_S))
@@ -101,12 +101,12 @@ class Sessions:
             return ""
         return "" if token in self._ended else token
 
-    def end(self, token: str) -> None:
+    def revoke(self, token: str) -> None:
         """Refuse a session from now on, also if somebody has copied its cookie."""
         now = clock.elapsed_s()
         self._ended = {each: at for each, at in self._ended.items() if at + SESSION_S > now}
         self._ended[token] = now
 
-    def _signer(self, password: Password) -> URLSafeTimedSerializer:
+    def _signer(self, password: PasswordHash) -> URLSafeTimedSerializer:
         salt = f"{password.serial} {password.hash}"
         return URLSafeTimedSerializer(self._key, salt, signer_kwargs={"digest_method": sha256})

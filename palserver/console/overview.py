@@ -8,23 +8,23 @@ from typing import Any
 
 from starlette.responses import Response
 
-from palserver.config.message_context import name_keys
-from palserver.console.holders import HolderList, Holdings
+from palserver.config.message_context import replace_flags_with_ini_keys
+from palserver.console.holders import CheckoutListCache, FeatureCheckouts
 from palserver.console.page_request import PageRequest
-from palserver.licensing.rules.option_rules import rules_of
-from palserver.model.alerts import Condition
+from palserver.licensing.rules.option_rules import build_option_rules
+from palserver.model.alerts import ServerHealth
 from palserver.model.license_lines import (
-    LicensedLine,
+    PoolLine,
     all_spans,
-    has_rivals,
-    largest_order,
-    last_day,
-    summary,
+    format_expiry_date,
+    has_overlapping_orders,
+    largest_order_size,
+    summarize_pool,
 )
-from palserver.model.problems import utc_text
+from palserver.model.problems import format_utc
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
-from palserver.node.node import Node
+from palserver.node.node import ServerNode
 
 TILES_SHOWN = 200
 """Features in the summary: what fits on the first screen of a desktop, in small tiles."""
@@ -48,16 +48,18 @@ WORDS_LIMIT = 5
 
 def may_see_usage(request: PageRequest) -> bool:
     """Whether the visitor has logged in, or would get an answer from ``/v1/usage``."""
-    is_admitted = request.node.guard.admits(Usage(), request.http.headers.raw)
+    is_admitted = request.node.guard.is_authorized(Usage(), request.http.headers.raw)
     # That report is the master's, and so are the keys that count.
-    return bool(request.token) or (is_admitted and not request.node.store.view().has_other_keys)
+    return bool(request.session_token) or (
+        is_admitted and not request.node.store.view().has_access_key_mismatch
+    )
 
 
-class Overview:
+class OverviewPage:
     """Without login it has only what ``/v1/status`` and ``/v1/usage`` tell the same visitor."""
 
-    def __init__(self, node: Node) -> None:
-        self._node, self._holders = node, HolderList(node)
+    def __init__(self, node: ServerNode) -> None:
+        self._node, self._holders = node, CheckoutListCache(node)
 
     async def show(self, request: PageRequest) -> Response:
         """Render the page.
@@ -70,18 +72,20 @@ class Overview:
         features, licenses = [], []
         if may_see and is_served:
             features = list(_features(request, await self._holders.read()))
-        if request.token or (may_see and is_served):
-            licenses = _licenses(node, is_admin=bool(request.token))
+        if request.session_token or (may_see and is_served):
+            licenses = _licenses(node, is_admin=bool(request.session_token))
         if len(features) > LARGE_TILES:
             features.sort(key=_urgency, reverse=True)
         tiles = features if request.field("all") else features[:TILES_SHOWN]
         detailed = [each for each in features if each["found"] or each["reserved"]]
         shown = features if len(features) == 1 else detailed[:FEATURES_SHOWN]
-        conditions = node.conditions()
+        conditions = node.health_by_server()
         servers = list(_servers(node, conditions))
         warnings = _warnings(servers)
-        cause = name_keys(node.hold_cause or node.store.view().cause, node.settings)
-        return request.page(
+        cause = replace_flags_with_ini_keys(
+            node.suspension_reason or node.store.view().cause, node.settings
+        )
+        return request.render(
             "overview",
             health=_health(node, servers),
             cause="" if any(cause in text for text in warnings) else cause,
@@ -96,7 +100,7 @@ class Overview:
             feature_count=len(features),
             full_count=sum(each["in_use"] >= each["total"] > 0 for each in features),
             rows=max(FEWEST_ROWS, ROWS_SHOWN // max(1, sum(bool(f["found"]) for f in shown))),
-            skip=request.number("skip"),
+            skip=request.int_field("skip"),
             licenses=licenses[:LICENSES_SHOWN],
             more_licenses=len(licenses) - LICENSES_SHOWN,
         )
@@ -106,7 +110,7 @@ def _urgency(feature: Mapping[str, Any]) -> tuple[bool, float]:
     return bool(feature["queued"]), feature["in_use"] / max(feature["total"], 1)
 
 
-def _health(node: Node, servers: Sequence[Mapping[str, Any]]) -> str:
+def _health(node: ServerNode, servers: Sequence[Mapping[str, Any]]) -> str:
     """Return whether seats are served. For a standby, that depends on its master."""
     master = next((each for each in servers if each["state"] == "master"), None)
     if master:
@@ -114,9 +118,11 @@ def _health(node: Node, servers: Sequence[Mapping[str, Any]]) -> str:
     return "waiting" if _is_waiting(node) else node.health()
 
 
-def _is_waiting(node: Node) -> bool:
+def _is_waiting(node: ServerNode) -> bool:
     """Whether this server grants nothing because another one serves the same seats."""
-    return bool(node.hold_cause or (node.state() == "electing" and node.store.view().gives_way_to))
+    return bool(
+        node.suspension_reason or (node.state() == "electing" and node.store.view().yields_to)
+    )
 
 
 def _warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
@@ -128,12 +134,12 @@ def _warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     return {text: " and ".join(of) if len(of) < len(servers) else "" for text, of in names.items()}
 
 
-def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[str, Any]]:
+def _servers(node: ServerNode, conditions: Mapping[str, ServerHealth]) -> Iterator[dict[str, Any]]:
     view, is_triad = node.store.view(), len(node.config.triad) > 1
     for role, name in zip(Role, node.config.triad, strict=False):
         if is_own := role is node.files.role:
             state = "waiting" if _is_waiting(node) else node.state()
-        elif role in view.hears:
+        elif role in view.reachable_peers:
             state = "master" if role is view.master else "standby"
         else:
             state = "absent"
@@ -152,16 +158,20 @@ def _servers(node: Node, conditions: Mapping[str, Condition]) -> Iterator[dict[s
         }
 
 
-def _features(request: PageRequest, holdings: Mapping[str, Holdings]) -> Iterator[dict[str, Any]]:
+def _features(
+    request: PageRequest, holdings: Mapping[str, FeatureCheckouts]
+) -> Iterator[dict[str, Any]]:
     """Yield the features that match the search, each with what was ``found`` in it."""
-    node, only, nobody = request.node, request.field("feature"), Holdings()
-    pools = {pool["feature"]: pool for pool in node.pools()} or _standby_pools(node)
+    node, only, nobody = request.node, request.field("feature"), FeatureCheckouts()
+    pools = {pool["feature"]: pool for pool in node.pool_usage()} or _standby_pools(node)
     words = request.field("q").casefold().split()[:WORDS_LIMIT]
     for name in {**pools, **holdings}:
         if only in {"", name}:
             every = holdings.get(name, nobody)
             others = [word for word in words if word not in name.casefold()]
-            found = every.search(others, request.field("sort"), is_admin=bool(request.token))
+            found = every.search(
+                others, request.field("sort"), is_admin=bool(request.session_token)
+            )
             if found or only or not others:
                 pool = pools.get(name, {})
                 yield {
@@ -169,33 +179,43 @@ def _features(request: PageRequest, holdings: Mapping[str, Holdings]) -> Iterato
                     "found": found,
                     "total": pool.get("total", 0),
                     "reserved": pool.get("reserved", 0),
-                    "in_use": node.in_use(name),
+                    "in_use": node.seats_in_use(name),
                     "borrowed": every.counts["borrowed"],
                     "queued": every.counts["queued"],
                 }
 
 
-def _standby_pools(node: Node) -> dict[str, dict[str, Any]]:
+def _standby_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
     """Return the totals by this server's files. Only a master counts reservations."""
     config, pools = node.config, {}
     has_overdraft = any(line.is_overdraft for lines in config.lines.values() for line in lines)
-    rules = rules_of(config.options, config.lines) if config.options and has_overdraft else None
+    rules = (
+        build_option_rules(config.options, config.lines)
+        if config.options and has_overdraft
+        else None
+    )
     for name, lines in config.lines.items():
-        pools[name] = summary(lines, node.agreed_s(), rules.max_overdraft(name) if rules else None)
+        pools[name] = summarize_pool(
+            lines, node.license_time_s(), rules.max_overdraft(name) if rules else None
+        )
     return pools
 
 
-def _licenses(node: Node, *, is_admin: bool) -> list[dict[str, Any]]:
+def _licenses(node: ServerNode, *, is_admin: bool) -> list[dict[str, Any]]:
     """Return each line, or without login the sum of each feature; what ends first comes first.
 
     Rival orders have no sum, so their lines are always shown.
     """
-    wall_s, rows = node.agreed_s(), []
+    wall_s, rows = node.license_time_s(), []
     for name, lines in node.files.lines.items():
-        if is_admin or has_rivals(lines):
+        if is_admin or has_overlapping_orders(lines):
             for line in lines:
-                row = _line(name, line, wall_s, node.settings.notice_s)
-                shared = largest_order(all_spans(lines), line.rivalry) if line.rivalry else 0
+                row = _line(name, line, wall_s, node.settings.warning_period_s)
+                shared = (
+                    largest_order_size(all_spans(lines), line.overlap_group)
+                    if line.overlap_group
+                    else 0
+                )
                 rows.append(row | {"shared": shared, "source": line.source if is_admin else ""})
         else:
             valid = [line for line in lines if line.is_valid_at(wall_s)]
@@ -203,21 +223,21 @@ def _licenses(node: Node, *, is_admin: bool) -> list[dict[str, Any]]:
                 name,
                 max(valid or lines, key=lambda line: line.until_s),
                 wall_s,
-                node.settings.notice_s,
+                node.settings.warning_period_s,
             )
-            rows.append(row | summary(lines, wall_s) | {"source": "", "starts": ""})
+            rows.append(row | summarize_pool(lines, wall_s) | {"source": "", "starts": ""})
     return sorted(rows, key=lambda row: row["left_s"])
 
 
-def _line(feature: str, line: LicensedLine, wall_s: float, notice_s: float) -> dict[str, Any]:
+def _line(feature: str, line: PoolLine, wall_s: float, notice_s: float) -> dict[str, Any]:
     return {
         "feature": feature,
         "version": line.version,
         "total": line.seats,
         "overdraft": line.seats * line.is_overdraft,
         "shared": 0,
-        "starts": utc_text(line.from_s)[:10] if line.from_s > wall_s else "",
-        "expires": last_day(line.until_s),
+        "starts": format_utc(line.from_s)[:10] if line.from_s > wall_s else "",
+        "expires": format_expiry_date(line.until_s),
         "left_s": line.until_s - wall_s,
         "ends_soon": line.until_s <= wall_s + notice_s,
         "source": line.source,

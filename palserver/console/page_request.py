@@ -16,11 +16,11 @@ from starlette.responses import HTMLResponse, Response
 
 from palclient.text.excerpt import escape_unprintable
 from palserver import clock
-from palserver.events.event import local_time
-from palserver.node.node import Node
-from palserver.state_dir.admin_channel import Execute
+from palserver.events.event import format_local_time
+from palserver.node.node import ServerNode
+from palserver.state_dir.admin_channel import CommandHandler
 
-FOLDER = Path(__file__).parent
+CONSOLE_DIR = Path(__file__).parent
 """Has ``templates`` and ``static``. A frozen program must bring both as data."""
 
 
@@ -32,13 +32,13 @@ def duration(seconds: float) -> str:
     return f"{hours} h {minutes} min" if hours else f"{minutes or '< 1'} min"
 
 
-def link(path: str, **query: object) -> str:
+def build_url(path: str, **query: object) -> str:
     """Return the address of a page; empty parameters are left out."""
     given = urlencode({name: value for name, value in query.items() if value})
     return f"{path}?{given}" if given else path
 
 
-def with_code(text: str) -> Markup:
+def render_inline_code(text: str) -> Markup:
     """Escape a message, and show its `commands` as code. An unpaired backtick stays as it is."""
     parts = re.split(r"`([^`]+)`", text)
     code = Markup("<code>{}</code>")
@@ -46,20 +46,20 @@ def with_code(text: str) -> Markup:
 
 
 _TEMPLATES = Environment(
-    loader=FileSystemLoader(FOLDER / "templates"),
+    loader=FileSystemLoader(CONSOLE_DIR / "templates"),
     autoescape=True,
     undefined=StrictUndefined,
     auto_reload=False,
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.globals["link"] = link
+_TEMPLATES.globals["link"] = build_url
 _TEMPLATES.filters.update(
     duration=duration,
-    local_time=local_time,
+    local_time=format_local_time,
     printable=escape_unprintable,
     number="{:,}".format,
-    with_code=with_code,
+    with_code=render_inline_code,
 )
 
 
@@ -74,14 +74,14 @@ class PageRequest:
         token: The token of the visitor's session; empty without login.
     """
 
-    node: Node
-    execute: Execute
+    node: ServerNode
+    run_command: CommandHandler
     http: Request
     fields: Mapping[str, str]
-    token: str
+    session_token: str
 
     @property
-    def by(self) -> dict[str, str]:
+    def audit_identity(self) -> dict[str, str]:
         """The visitor as the events name an administrator."""
         address = self.http.client.host if self.http.client else ""
         return {"user": "console", "address": address}
@@ -90,17 +90,17 @@ class PageRequest:
         """Return a field without the blanks around it; empty if it is missing."""
         return self.fields.get(name, "").strip()
 
-    def number(self, name: str) -> int:
+    def int_field(self, name: str) -> int:
         """Return a field that is a whole number; else 0."""
         text = self.field(name)
         return int(text) if text.isdecimal() and len(text) <= 18 else 0
 
-    def page(self, name: str, status: int = 200, **values: object) -> Response:
+    def render(self, name: str, status: int = 200, **values: object) -> Response:
         """Render a template."""
         node = self.node
         common = {
             "field": self.field,
-            "token": self.token,
+            "token": self.session_token,
             "path": "/" if name == "overview" else self.http.scope["path"],
             "server": node.name,
             "software": node.config.software,
@@ -111,6 +111,6 @@ class PageRequest:
         # The name of a file can have bytes that are no text.
         return HTMLResponse(text.encode(errors="replace"), status)
 
-    def message(self, status: int, title: str, text: str) -> Response:
+    def render_message(self, status: int, title: str, text: str) -> Response:
         """Answer with a few sentences."""
-        return self.page("message", status, title=title, text=text, is_good=status < 400)
+        return self.render("message", status, title=title, text=text, is_good=status < 400)

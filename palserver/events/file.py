@@ -14,9 +14,9 @@ from typing import Any
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.text.excerpt import escape_unprintable
-from palserver.events.event import LAST_US, Event, Query
+from palserver.events.event import MAX_TIMESTAMP_US, AuditEvent, EventQuery
 
-NAME = "events.db"
+EVENTS_FILE = "events.db"
 SCHEMA_VERSION = 1
 
 LIMIT_BYTES = 100 * 1024 * 1024
@@ -66,14 +66,14 @@ ORDER BY at_us DESC LIMIT :limit
 """
 
 
-class EventFile:
+class EventDatabase:
     """Adds events to the file of a state folder. One thread at a time may use it."""
 
     def __init__(self, folder: Path) -> None:
-        self.path = folder / NAME
+        self.path = folder / EVENTS_FILE
         self._db: sqlite3.Connection | None = None
 
-    def add(self, events: Sequence[Event]) -> None:
+    def add(self, events: Sequence[AuditEvent]) -> None:
         """Add events, and drop old ones at the limit. Raises OSError and sqlite3.Error."""
         disk = shutil.disk_usage(self.path.parent)
         if disk.free < min(RESERVE_BYTES, disk.total // 10):
@@ -133,9 +133,9 @@ def _make_room(db: sqlite3.Connection) -> None:
             db.execute(_DROP, (sort, min(left, DROPPED_AT_ONCE)))
 
 
-def read_events(folder: Path, query: Query) -> list[dict[str, Any]]:
+def read_events(folder: Path, query: EventQuery) -> list[dict[str, Any]]:
     """Return the members of the events that match, the newest first. Raises ConfigError."""
-    path = folder / NAME
+    path = folder / EVENTS_FILE
     asked = {
         "user": "".join(map(_pattern_of, query.user[:_LONGEST_NAME])),
         # A command line can have bytes that are no text.
@@ -146,11 +146,11 @@ def read_events(folder: Path, query: Query) -> list[dict[str, Any]]:
         "limit": query.limit,
     }
     try:
-        if NAME not in {each.name for each in folder.iterdir()}:
+        if EVENTS_FILE not in {each.name for each in folder.iterdir()}:
             return []
         with closing(sqlite3.connect(path)) as db:
             rows = db.execute(_READ, asked) if _check_version(db) else ()
-            return [Event._make(row)._asdict() for row in rows]
+            return [AuditEvent._make(row)._asdict() for row in rows]
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
@@ -158,12 +158,12 @@ def read_events(folder: Path, query: Query) -> list[dict[str, Any]]:
         ) from error
 
 
-def first_event_us(folder: Path) -> int:
-    """Return the time of the oldest event; `LAST_US` if none can be read."""
-    place = f"{(folder / NAME).absolute().as_uri()}?mode=rw"
+def read_oldest_event_us(folder: Path) -> int:
+    """Return the time of the oldest event; `MAX_TIMESTAMP_US` if none can be read."""
+    place = f"{(folder / EVENTS_FILE).absolute().as_uri()}?mode=rw"
     with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
-        return int(db.execute("SELECT min(at_us) FROM events").fetchone()[0] or LAST_US)
-    return LAST_US
+        return int(db.execute("SELECT min(at_us) FROM events").fetchone()[0] or MAX_TIMESTAMP_US)
+    return MAX_TIMESTAMP_US
 
 
 def _pattern_of(char: str) -> str:

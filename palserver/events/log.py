@@ -13,11 +13,11 @@ from typing import Any
 
 from palclient.errors import PalError
 from palserver import clock
-from palserver.events.event import Event, Query, event_of
-from palserver.events.file import EventFile, read_events
+from palserver.events.event import AuditEvent, EventQuery, build_audit_event
+from palserver.events.file import EventDatabase, read_events
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.alerts import Alert
-from palserver.state_dir.error_suppressor import RecordGuard
+from palserver.state_dir.error_suppressor import ErrorSuppressor
 
 WRITE_S = 0.25
 RETRY_S = 2.0
@@ -25,7 +25,7 @@ RETRY_S = 2.0
 UNWRITTEN_LIMIT = 20_000
 """Events that wait in memory while the disk is full or slow. Further ones are only counted."""
 
-FAILS = Alert(kind="history", text="The events cannot be written; see the log.")
+EVENT_WRITE_ALERT = Alert(kind="history", text="The events cannot be written; see the log.")
 
 log = logging.getLogger("palserver")
 
@@ -34,19 +34,19 @@ class EventLog:
     """The events of one server. Seats are served even if they cannot be written."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._file = folder, EventFile(folder)
-        self._unwritten: deque[tuple[int, UsageEvent | Event]] = deque()
+        self._folder, self._file = folder, EventDatabase(folder)
+        self._unwritten: deque[tuple[int, UsageEvent | AuditEvent]] = deque()
         self._writing = threading.Lock()
         self._last_us = self._lost = 0
         self.is_failing = False
-        self.guard = RecordGuard("the events")
+        self.error_suppressor = ErrorSuppressor("the events")
 
-    def note(self, events: Iterable[UsageEvent | Event]) -> None:
-        """Note what has just happened. An `Event` gets its time here."""
+    def record(self, events: Iterable[UsageEvent | AuditEvent]) -> None:
+        """Note what has just happened. An `AuditEvent` gets its time here."""
         now_us = round(clock.wall_s() * 1e6)
         # The clock of Windows ticks only 64 times a second; more than a second is a jump.
         at_us = self._last_us if 0 <= self._last_us - now_us < 1_000_000 else now_us
-        with self.guard:
+        with self.error_suppressor:
             for event in events:
                 if len(self._unwritten) < UNWRITTEN_LIMIT:
                     at_us += 1
@@ -55,7 +55,7 @@ class EventLog:
                     self._lost += 1
         self._last_us = at_us
 
-    async def keep(self) -> None:
+    async def flush_periodically(self) -> None:
         """Write what is noted, until cancelled."""
         while True:
             await asyncio.sleep(RETRY_S if self.is_failing else WRITE_S)
@@ -68,13 +68,13 @@ class EventLog:
         if self._lost and not self.is_failing:
             lost, self._lost = self._lost, 0
             detail = f"{lost} events are missing: the disk was full or too slow. See debug.log."
-            self.note([Event(0, "gap", detail=detail)])
+            self.record([AuditEvent(0, "gap", detail=detail)])
 
-    async def read(self, query: Query, server: str) -> dict[str, Any]:
+    async def read(self, query: EventQuery, server: str) -> dict[str, Any]:
         """Return the ``events`` that match, and what is ``missing`` from them, in sentences."""
         await self.flush()
         missing = [f"The latest events of {server} are missing: they cannot be written."]
-        missing *= self.is_failing or self.guard.has_failed
+        missing *= self.is_failing or self.error_suppressor.has_failed_recently
         try:
             found = await asyncio.to_thread(read_events, self._folder, query)
         except PalError as error:
@@ -84,7 +84,7 @@ class EventLog:
     def close(self) -> None:
         """Write the rest, and close the file. Blocks."""
         self._write()
-        with self._writing, self.guard:
+        with self._writing, self.error_suppressor:
             self._file.close()
 
     def _write(self) -> None:
@@ -93,9 +93,11 @@ class EventLog:
             if not noted:
                 return
             # After an unexpected error the batch is dropped, or it would block all later events.
-            with self.guard:
+            with self.error_suppressor:
                 events = [
-                    each._replace(at_us=at_us) if isinstance(each, Event) else event_of(each, at_us)
+                    each._replace(at_us=at_us)
+                    if isinstance(each, AuditEvent)
+                    else build_audit_event(each, at_us)
                     for at_us, each in noted
                 ]
                 try:
@@ -117,9 +119,9 @@ class EventLog:
             log.warning("Cannot write %s: %s. %s", self._file.path, reason, advice)
 
 
-def _time_of(event: UsageEvent | Event, at_us: int) -> int:
+def _time_of(event: UsageEvent | AuditEvent, at_us: int) -> int:
     """Folded denials are listed late, and get the time of the last one."""
-    details = {} if isinstance(event, Event) else event.details
+    details = {} if isinstance(event, AuditEvent) else event.details
     at_s = details.get("at_s") if "repeats" in details or "others" in details else None
     # A few microseconds keep those apart that have the same tick of a coarse clock.
     return round(at_s * 1e6) + at_us % 100 if isinstance(at_s, float) else at_us

@@ -16,18 +16,18 @@ from pathlib import Path
 
 from palclient.file_in_use import rename_with_retries
 from palclient.platforms.files import create_private_database
-from palserver.history.file import HistoryFile
-from palserver.history.usage_counter import ALL_USERS, Row
+from palserver.history.file import HistoryDatabase
+from palserver.history.usage_counter import ALL_USERS, UsageRow
 
-SINGLE = "single-"
+STANDALONE_PREFIX = "single-"
 """Begins the name of such a copy."""
 
 log = logging.getLogger("palserver")
 
 
-def keep_single_past(folder: Path, name: str, cluster: str) -> None:
+def snapshot_standalone_history(folder: Path, name: str, cluster: str) -> None:
     """Copy one file of the history of the single server with this cluster id. Blocks."""
-    history, past = HistoryFile(folder, name), folder / f"{SINGLE}{name}"
+    history, past = HistoryDatabase(folder, name), folder / f"{STANDALONE_PREFIX}{name}"
     if past.exists() or not history.path.exists():
         return
     draft = past.with_suffix(".new")
@@ -46,7 +46,7 @@ def keep_single_past(folder: Path, name: str, cluster: str) -> None:
         log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", past, error)
 
 
-def origin_of(path: Path) -> str:
+def read_origin(path: Path) -> str:
     """Return what the copies of all clones have in common; empty without a copy. Blocks."""
     place = f"{path.absolute().as_uri()}?mode=rw"
     with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
@@ -54,7 +54,7 @@ def origin_of(path: Path) -> str:
     return ""
 
 
-def repeated(pasts: Sequence[Sequence[Row]]) -> Iterator[Row]:
+def offset_duplicates(pasts: Sequence[Sequence[UsageRow]]) -> Iterator[UsageRow]:
     """Yield negative rows, with which the sum of these pasts is the largest of each number.
 
     The pasts differ if the single server went on after it was cloned.
@@ -67,4 +67,4 @@ def repeated(pasts: Sequence[Sequence[Row]]) -> Iterator[Row]:
     for rows in versions.values():
         if len(rows) > 1:
             sums = zip(*(row[5:] for row in rows), strict=True)
-            yield Row._make([*rows[0][:3], 0, 0, *(max(each) - sum(each) for each in sums)])
+            yield UsageRow._make([*rows[0][:3], 0, 0, *(max(each) - sum(each) for each in sums)])

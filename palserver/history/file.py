@@ -14,10 +14,10 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.platforms.ownership import explain_unwritable
-from palserver.history.usage_counter import ALL_USERS, Row, local_day
+from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
 
-NAME = "history.db"
-HOSTS = "hosts.db"
+HISTORY_FILE = "history.db"
+HOSTS_FILE = "hosts.db"
 """Has the same tables, with a host in the place of each user, and no rows for all users."""
 
 SCHEMA_VERSION = 1
@@ -25,7 +25,7 @@ SCHEMA_VERSION = 1
 RETENTION = timedelta(days=400)
 """A year, and the time to negotiate the next one."""
 
-UNWRITTEN_LIMIT = 20_000
+MAX_UNWRITTEN_ROWS = 20_000
 """Rows that wait in memory while the disk is full; the oldest are dropped."""
 
 _SCHEMA = f"""
@@ -57,12 +57,14 @@ SELECT max(day), feature, user, max(peak), 0, sum(seat_s), sum(checkouts), sum(d
 FROM days WHERE day BETWEEN :since AND :until AND user != :all GROUP BY feature, user
 """
 
-_NEWER = "Install that version again. To begin a new history instead, move history.* away."
+_NEWER_SCHEMA_ADVICE = (
+    "Install that version again. To begin a new history instead, move history.* away."
+)
 
 log = logging.getLogger("palserver")
 
 
-class HistoryFile:
+class HistoryDatabase:
     """Adds rows to the history of a state folder. Seats are served even if that fails.
 
     Attributes:
@@ -70,10 +72,10 @@ class HistoryFile:
         on_add: Called with the first day of the rows that have just been written.
     """
 
-    def __init__(self, folder: Path, name: str = NAME) -> None:
+    def __init__(self, folder: Path, name: str = HISTORY_FILE) -> None:
         self.path = folder / name
         self._db: sqlite3.Connection | None = None
-        self._unwritten: list[Row] = []
+        self._unwritten: list[UsageRow] = []
         self.id = ""
         self.on_add: Callable[[str], None] = lambda _day: None
 
@@ -82,7 +84,7 @@ class HistoryFile:
         """Whether the last rows could not be written."""
         return bool(self._unwritten)
 
-    def add(self, rows: Sequence[Row], wall_s: float) -> None:
+    def add(self, rows: Sequence[UsageRow], wall_s: float) -> None:
         """Add rows, and delete those that are beyond the retention at ``wall_s``."""
         rows = [*self._unwritten, *rows]
         if not rows:
@@ -97,9 +99,9 @@ class HistoryFile:
         except (OSError, sqlite3.Error) as error:
             if not self.is_failing:
                 advice = "Free space on this disk. If the file is damaged, move it away."
-                advice = _advise(error, self.path) or advice
+                advice = _write_error_advice(error, self.path) or advice
                 log.warning("Cannot write %s: %s. %s", self.path, error, advice)
-            self._unwritten = rows[-UNWRITTEN_LIMIT:]
+            self._unwritten = rows[-MAX_UNWRITTEN_ROWS:]
             self.close()
 
     def create(self) -> None:
@@ -126,30 +128,32 @@ class HistoryFile:
         return self._db
 
 
-def read_rows(folder: Path, since: str = "", until: str = "", name: str = NAME) -> list[Row]:
+def read_rows(
+    folder: Path, since: str = "", until: str = "", name: str = HISTORY_FILE
+) -> list[UsageRow]:
     """Return the rows from one day to another, such as ``2026-01-31``. Raises ConfigError.
 
     The days of a user are combined: a year of a large site has a million of them.
     """
     path = folder / name
-    if name == HOSTS and not os.path.exists(path):  # noqa: PTH110 - that one may raise
+    if name == HOSTS_FILE and not os.path.exists(path):  # noqa: PTH110 - that one may raise
         return []
     try:
         path.stat()
         with closing(sqlite3.connect(path)) as db:
             _check_version(db)
             chosen = {"since": since, "until": until or date.max.isoformat(), "all": ALL_USERS}
-            return list(map(Row._make, db.execute(_READ, chosen)))
+            return list(map(UsageRow._make, db.execute(_READ, chosen)))
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
-            advice=_NEWER
-            if isinstance(error, _NewerFormat)
+            advice=_NEWER_SCHEMA_ADVICE
+            if isinstance(error, _NewerSchemaError)
             else "Run this as the user of the server, and with its --state-dir.",
         ) from error
 
 
-def first_day(path: Path) -> str:
+def read_first_day(path: Path) -> str:
     """Return the oldest day in a file; empty if it has none, or cannot be read."""
     place = f"{path.absolute().as_uri()}?mode=rw"
     with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
@@ -157,16 +161,16 @@ def first_day(path: Path) -> str:
     return ""
 
 
-class _NewerFormat(sqlite3.DatabaseError):
+class _NewerSchemaError(sqlite3.DatabaseError):
     """The file has a later schema."""
 
 
-def _advise(error: Exception, path: Path) -> str:
-    if isinstance(error, _NewerFormat):
-        return _NEWER
+def _write_error_advice(error: Exception, path: Path) -> str:
+    if isinstance(error, _NewerSchemaError):
+        return _NEWER_SCHEMA_ADVICE
     return explain_unwritable(path.parent, f"{path.name}*")
 
 
 def _check_version(db: sqlite3.Connection) -> None:
     if db.execute("PRAGMA user_version").fetchone()[0] > SCHEMA_VERSION:
-        raise _NewerFormat("a newer palserver has written it")
+        raise _NewerSchemaError("a newer palserver has written it")

@@ -15,12 +15,12 @@ from typing import Any
 from palclient.errors import ConfigError, explain
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionsFile, make_matcher, read_options_file
-from palserver.history.usage_counter import ALL_USERS, Row
-from palserver.model.addresses import plain_address
+from palserver.history.usage_counter import ALL_USERS, UsageRow
+from palserver.model.addresses import normalize_ip_address
 from palserver.model.timing import HOUR_S
 from palserver.state_dir.json_file import read_json, write_json
 
-MEMORY = "groups.json"
+GROUPS_FILE = "groups.json"
 
 NO_GROUP = "(no group)"
 
@@ -35,19 +35,21 @@ def host_key(address: str, host: object) -> str:
     return f"{address} {host}"
 
 
-def remember_groups(folder: Path, options: OptionsFile | None) -> None:
+def save_groups(folder: Path, options: OptionsFile | None) -> None:
     """Keep the options that are in force, for a report while the server is stopped. Blocks."""
     with suppress(OSError):  # the history warns of a full disk
         if options and options.groups:
-            write_json(folder / MEMORY, {"version": 1, "options": options.text}, flushes=False)
+            write_json(folder / GROUPS_FILE, {"version": 1, "options": options.text}, flush=False)
         else:
-            (folder / MEMORY).unlink(missing_ok=True)
+            (folder / GROUPS_FILE).unlink(missing_ok=True)
 
 
-def recall_groups(folder: Path) -> OptionsFile:
-    """Return what `remember_groups` has kept. Blocks. Raises ConfigError."""
+def load_groups(folder: Path) -> OptionsFile:
+    """Return what `save_groups` has kept. Blocks. Raises ConfigError."""
     try:
-        return read_options_file(read_json(folder / MEMORY)["options"].encode(errors="replace"))
+        return read_options_file(
+            read_json(folder / GROUPS_FILE)["options"].encode(errors="replace")
+        )
     except FileNotFoundError:
         raise ConfigError(
             f"The server of {folder} has no GROUP or HOST_GROUP line in force.",
@@ -57,13 +59,13 @@ def recall_groups(folder: Path) -> OptionsFile:
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         cause = explain(error) if isinstance(error, OSError) else "it is damaged"
         raise ConfigError(
-            f"Cannot read {folder / MEMORY}: {cause}.",
+            f"Cannot read {folder / GROUPS_FILE}: {cause}.",
             advice="Run this as the user of the server. `palserver reread` writes the file again.",
         ) from error
 
 
-def group_lines(
-    options: OptionsFile, rows: Sequence[Row], host_rows: Sequence[Row]
+def summarize_by_group(
+    options: OptionsFile, rows: Sequence[UsageRow], host_rows: Sequence[UsageRow]
 ) -> list[dict[str, Any]]:
     """Return a line for each feature and group, the most hours first.
 
@@ -93,8 +95,8 @@ def group_lines(
 
 
 def _sort_into_groups(
-    options: OptionsFile, kind: str, rows: Iterable[Row]
-) -> Mapping[tuple[str, str], list[Row]]:
+    options: OptionsFile, kind: str, rows: Iterable[UsageRow]
+) -> Mapping[tuple[str, str], list[UsageRow]]:
     """Return the rows by feature and group; nothing if the file has no group of this kind."""
     targets = [(each.kind, each.name) for each in options.groups if each.kind == kind]
     matcher, found = make_matcher(options, targets), defaultdict(list)
@@ -104,7 +106,7 @@ def _sort_into_groups(
         address, _, host = member.partition(" ")
         # As in the rules: the client chooses its host name, so it cannot stand for an address.
         host = "" if address and is_like_address(host) else host
-        client = {"user": member, "host": host, "address": plain_address(address)}
+        client = {"user": member, "host": host, "address": normalize_ip_address(address)}
         return [name for _, name in matcher.find(client)] or [NO_GROUP]
 
     for row in rows if targets else ():
@@ -113,7 +115,7 @@ def _sort_into_groups(
     return found
 
 
-def missing_hosts(rows: Sequence[Row], host_rows: Sequence[Row]) -> Iterator[str]:
+def check_host_coverage(rows: Sequence[UsageRow], host_rows: Sequence[UsageRow]) -> Iterator[str]:
     """Say so if a part of the use was recorded without its hosts."""
     totals = [row for row in rows if row.user == ALL_USERS]
     lacks_time = (

@@ -8,12 +8,12 @@ from collections.abc import Iterator, Sequence
 from datetime import date
 from html import escape
 
-from palserver.history.report import NO_USE, Line, Report, shown
+from palserver.history.report import NO_USAGE_MESSAGE, HistoryReport, ReportRow, format_cell
 
 WIDTH, HEIGHT = 820, 200
 """Of the area inside the axes of a chart."""
 
-BAR_LIMIT = 40
+MAX_BAR_WIDTH = 40
 
 _HEAD = """\
 <!doctype html>
@@ -43,26 +43,26 @@ LEGEND = (
 )
 
 
-def as_html(report: Report) -> str:
+def format_html(report: HistoryReport) -> str:
     """Return the page: all features in a table, then the chart, users and days of each."""
     parts = [_HEAD, *(f"<p><strong>{escape(each)}</strong></p>" for each in report.missing)]
     if not report.features:
-        return "\n".join([*parts, f"<p>{NO_USE}</p>", ""])
-    parts += [f"<p>{report.since} to {report.until}</p>", *_table(report.features)]
-    users, groups = by_feature(report.users), by_feature(report.groups or ())
-    for feature, days in by_feature(report.days).items():
-        parts.append(f"<h2>{escape(shown(feature))}</h2>")
+        return "\n".join([*parts, f"<p>{NO_USAGE_MESSAGE}</p>", ""])
+    parts += [f"<p>{report.since} to {report.until}</p>", *_render_table(report.features)]
+    users, groups = split_by_feature(report.users), split_by_feature(report.groups or ())
+    for feature, days in split_by_feature(report.days).items():
+        parts.append(f"<h2>{escape(format_cell(feature))}</h2>")
         if any(day["limit"] or day["peak"] for day in days):
-            parts += [LEGEND, *chart(days)]
+            parts += [LEGEND, *render_chart(days)]
         for by, lines in (("group", groups[feature]), ("user", users[feature]), ("day", days)):
             if lines:
                 is_open = " open" if len(lines) <= 15 else ""
                 summary = f"<details{is_open}><summary>By {by} ({len(lines)})</summary>"
-                parts += [summary, *_table(lines), "</details>"]
+                parts += [summary, *_render_table(lines), "</details>"]
     return "\n".join([*parts, ""])
 
 
-def by_feature(lines: Sequence[Line]) -> dict[str, list[Line]]:
+def split_by_feature(lines: Sequence[ReportRow]) -> dict[str, list[ReportRow]]:
     """Group the lines of a table."""
     found = defaultdict(list)
     for line in map(dict, lines):
@@ -70,17 +70,17 @@ def by_feature(lines: Sequence[Line]) -> dict[str, list[Line]]:
     return found
 
 
-def _table(lines: Sequence[Line]) -> Iterator[str]:
+def _render_table(lines: Sequence[ReportRow]) -> Iterator[str]:
     kinds = {name: ' class="text"' * isinstance(value, str) for name, value in lines[0].items()}
     yield "<div><table><tr>"
     yield "".join(f"<th{kind}>{name.replace('_', ' ')}" for name, kind in kinds.items())
     for line in lines:
-        cells = (f"<td{kind}>{escape(shown(line[name]))}" for name, kind in kinds.items())
+        cells = (f"<td{kind}>{escape(format_cell(line[name]))}" for name, kind in kinds.items())
         yield "<tr>" + "".join(cells)
     yield "</table></div>"
 
 
-def chart(days: Sequence[Line]) -> Iterator[str]:
+def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
     """Draw a bar for the peak of each day, and the limit as a line. The console has it too."""
     numbers = [date.fromisoformat(day["day"]).toordinal() for day in days]
     span = numbers[-1] - numbers[0] + 1
@@ -99,7 +99,7 @@ def chart(days: Sequence[Line]) -> Iterator[str]:
     for offset in range(0, span, math.ceil(span / 7)):
         x, label = (offset + 0.5) * day_width, date.fromordinal(numbers[0] + offset)
         yield f'<text x="{x:.1f}" y="{HEIGHT + 20}" text-anchor="middle">{label}</text>'
-    limit, width = [], min(0.8 * day_width, BAR_LIMIT)
+    limit, width = [], min(0.8 * day_width, MAX_BAR_WIDTH)
     for number, day in zip(numbers, days, strict=True):
         x, height = (number - numbers[0]) * day_width, day["peak"] * seat_height
         kind = "short" if day["no_seat"] or day["queued"] else "peak"

@@ -13,15 +13,15 @@ from typing import Any
 
 from palclient.licenses.options.reader import OptionsFile
 from palclient.text.excerpt import escape_unprintable
-from palserver.history.file import HOSTS, read_rows
-from palserver.history.groups import group_lines, has_host_groups, missing_hosts
-from palserver.history.usage_counter import ALL_USERS, Row
-from palserver.model.limits import TEXT_LIMIT
+from palserver.history.file import HOSTS_FILE, read_rows
+from palserver.history.groups import check_host_coverage, has_host_groups, summarize_by_group
+from palserver.history.usage_counter import ALL_USERS, UsageRow
+from palserver.model.limits import MAX_TEXT_LENGTH
 from palserver.model.timing import HOUR_S
 
-Line = dict[str, Any]
+ReportRow = dict[str, Any]
 
-NO_USE = "No use is recorded for this period."
+NO_USAGE_MESSAGE = "No use is recorded for this period."
 
 CSV_COLUMNS = (
     "by feature user day limit peak hours checkouts denials no_seat queued days_at_limit".split()
@@ -29,35 +29,35 @@ CSV_COLUMNS = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class HistoryReport:
     """Tables of the same use; ``groups`` only if asked for. ``missing`` says what they lack."""
 
     since: str | None
     until: str | None
-    features: list[Line]
-    users: list[Line]
-    days: list[Line]
+    features: list[ReportRow]
+    users: list[ReportRow]
+    days: list[ReportRow]
     missing: list[str]
-    groups: list[Line] | None = None
+    groups: list[ReportRow] | None = None
 
-    def tables(self) -> dict[str, list[Line]]:
+    def tables(self) -> dict[str, list[ReportRow]]:
         """Return the tables by what they group."""
         tables = {"feature": self.features, "user": self.users, "day": self.days}
         return tables if self.groups is None else tables | {"group": self.groups}
 
 
-def summarize(rows: Sequence[Row], missing: Iterable[str] = ()) -> Report:
+def summarize(rows: Sequence[UsageRow], missing: Iterable[str] = ()) -> HistoryReport:
     """Return the report of these rows, which may come from several servers."""
     totals = [row for row in rows if row.user == ALL_USERS]
-    days, features = _group(totals, "feature", "day"), _group(totals, "feature")
-    users = _group([row for row in rows if row.user != ALL_USERS], "feature", "user")
+    days, features = _aggregate(totals, "feature", "day"), _aggregate(totals, "feature")
+    users = _aggregate([row for row in rows if row.user != ALL_USERS], "feature", "user")
     last_limit = {line["feature"]: line["limit"] for line in days}
     full = Counter(line["feature"] for line in days if line["peak"] >= line["limit"] > 0)
     for line in features:
         line.update(limit=last_limit[line["feature"]], days_at_limit=full[line["feature"]])
     for line in users:
         del line["limit"]
-    return Report(
+    return HistoryReport(
         since=min((row.day for row in totals), default=None),
         until=max((row.day for row in totals), default=None),
         features=features,
@@ -67,35 +67,35 @@ def summarize(rows: Sequence[Row], missing: Iterable[str] = ()) -> Report:
     )
 
 
-def gather(
+def build_report(
     folder: Path,
     others: Mapping[str, Any],
     since: str,
     until: str,
     options: OptionsFile | None = None,
-) -> Report:
+) -> HistoryReport:
     """Return the report of a state folder and of what the ``history`` command gave. Blocks.
 
     With ``options``, it also has the use by their groups.
     """
-    theirs, missing = list(map(Row._make, others["rows"])), list(others["missing"])
+    theirs, missing = list(map(UsageRow._make, others["rows"])), list(others["missing"])
     # A server of 0.2.0 ignores ``until``, and dates the sum of each user by its last day.
     if any(row.day > until > "" and row.user != ALL_USERS for row in theirs):
         missing.append("The table by user lacks some use: a server runs an older palserver.")
     rows = read_rows(folder, since, until) + [row for row in theirs if not row.day > until > ""]
     if options is None:
         return summarize(rows, missing)
-    hosts: list[Row] = []
+    hosts: list[UsageRow] = []
     if has_host_groups(options):
         hosts = [
-            *read_rows(folder, since, until, HOSTS),
-            *map(Row._make, others.get("host_rows", ())),
+            *read_rows(folder, since, until, HOSTS_FILE),
+            *map(UsageRow._make, others.get("host_rows", ())),
         ]
-        missing += missing_hosts(rows, hosts)
-    return replace(summarize(rows, missing), groups=group_lines(options, rows, hosts))
+        missing += check_host_coverage(rows, hosts)
+    return replace(summarize(rows, missing), groups=summarize_by_group(options, rows, hosts))
 
 
-def _group(rows: Iterable[Row], *names: str) -> list[Line]:
+def _aggregate(rows: Iterable[UsageRow], *names: str) -> list[ReportRow]:
     groups, key = defaultdict(list), attrgetter(*names)
     for row in rows:
         groups[key(row)].append(row)
@@ -114,34 +114,34 @@ def _group(rows: Iterable[Row], *names: str) -> list[Line]:
     ]
 
 
-def shown(value: object) -> str:
+def format_cell(value: object) -> str:
     """Return a value for a reader."""
     return (
         f"{value:.2f}"
         if isinstance(value, float)
-        else escape_unprintable(str(value), limit=TEXT_LIMIT)
+        else escape_unprintable(str(value), limit=MAX_TEXT_LENGTH)
     )
 
 
-def as_text(report: Report) -> str:
+def format_text(report: HistoryReport) -> str:
     """Return the tables in columns."""
     if not report.features:
-        return NO_USE
+        return NO_USAGE_MESSAGE
     parts = [f"Use of seats from {report.since} to {report.until}"]
     for by, lines in report.tables().items():
         if lines:
-            columns = [_column(name, [line[name] for line in lines]) for name in lines[0]]
+            columns = [_format_column(name, [line[name] for line in lines]) for name in lines[0]]
             parts += ["", f"By {by}", *map("  ".join, zip(*columns, strict=True))]
     return "\n".join(parts)
 
 
-def _column(name: str, values: Sequence[object]) -> list[str]:
-    cells = [name.replace("_", " "), *map(shown, values)]
+def _format_column(name: str, values: Sequence[object]) -> list[str]:
+    cells = [name.replace("_", " "), *map(format_cell, values)]
     align, width = str.ljust if isinstance(values[0], str) else str.rjust, max(map(len, cells))
     return [align(cell, width) for cell in cells]
 
 
-def as_csv(report: Report) -> str:
+def format_csv(report: HistoryReport) -> str:
     """Return all tables as one; the column ``by`` tells them apart."""
     text = io.StringIO()
     # All text is quoted: where the separator is a semicolon, one in a name would start a cell.
@@ -150,11 +150,13 @@ def as_csv(report: Report) -> str:
     writer.writeheader()
     for by, lines in report.tables().items():
         for line in lines:
-            writer.writerow({"by": by} | {name: _inert(value) for name, value in line.items()})
+            writer.writerow(
+                {"by": by} | {name: _escape_formula(value) for name, value in line.items()}
+            )
     return text.getvalue()
 
 
-def _inert(value: object) -> object:
+def _escape_formula(value: object) -> object:
     """Put an apostrophe before text that a spreadsheet would take for a formula."""
     is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
     return f"'{value}" if is_formula else value

@@ -11,7 +11,7 @@ ALL_USERS = ""
 """The user in the row of a whole feature. The protocol allows no such name."""
 
 
-class Row(NamedTuple):
+class UsageRow(NamedTuple):
     """The use of a feature by one user, or by all, on one day.
 
     Rows with the same first three members combine: ``peak`` and ``limit`` by their maximum, the
@@ -31,7 +31,7 @@ class Row(NamedTuple):
     queued: int
 
 
-class _Sums:
+class _DailyTotals:
     __slots__ = ("checkouts", "denials", "limit", "no_seat", "peak", "queued", "seat_s")
 
     def __init__(self, limit: int) -> None:
@@ -39,10 +39,10 @@ class _Sums:
         self.limit, self.seat_s = limit, 0.0
 
 
-_values = attrgetter(*Row._fields[3:])
+_values = attrgetter(*UsageRow._fields[3:])
 
 
-class Tally:
+class UsageCounter:
     """Who holds how many seats, and the sums that `take_rows` has not taken yet.
 
     Times are seconds since 1970.
@@ -53,32 +53,34 @@ class Tally:
 
     def __init__(self) -> None:
         self.held: dict[tuple[str, str], tuple[int, float]] = {}
-        self._sums: dict[tuple[str, str, str], _Sums] = {}
+        self._totals: dict[tuple[str, str, str], _DailyTotals] = {}
         self._limits: Mapping[str, int] = {}
-        self._day, self._day_from_s, self._day_until_s = "", 0.0, 0.0
+        self._day, self._day_start_s, self._day_end_s = "", 0.0, 0.0
 
-    def change(self, feature: str, user: str, seats: int, at_s: float) -> None:
+    def adjust_seats(self, feature: str, user: str, seats: int, at_s: float) -> None:
         """Count the time until ``at_s``, and add ``seats``, which may be negative."""
         held, since_s = self.held.pop((feature, user), (0, at_s))
         while since_s < at_s:
-            sums = self._sums_at(feature, user, since_s)
-            sums.seat_s += held * (min(at_s, self._day_until_s) - since_s)
+            sums = self._select_day_totals(feature, user, since_s)
+            sums.seat_s += held * (min(at_s, self._day_end_s) - since_s)
             sums.peak = max(sums.peak, held)
-            since_s = self._day_until_s
+            since_s = self._day_end_s
         held += seats
         if held > 0:
             self.held[feature, user] = held, at_s
         if seats > 0:
-            sums = self._sums_at(feature, user, at_s)
+            sums = self._select_day_totals(feature, user, at_s)
             sums.peak = max(sums.peak, held)
 
-    def shift(self, seconds: float) -> None:
+    def shift_clock(self, seconds: float) -> None:
         """Go on by a clock that is ahead of the last one by so much, and count no time for that."""
         self.held = {key: (seats, since_s + seconds) for key, (seats, since_s) in self.held.items()}
 
-    def count(self, feature: str, user: str, word: str, at_s: float, *, no_seat: bool) -> None:
+    def count_event(
+        self, feature: str, user: str, word: str, at_s: float, *, no_seat: bool
+    ) -> None:
         """Count an event, given by its word in the debug log."""
-        sums = self._sums_at(feature, user, at_s)
+        sums = self._select_day_totals(feature, user, at_s)
         sums.checkouts += word == "OUT"
         sums.denials += word == "DENIED"
         sums.no_seat += no_seat
@@ -88,24 +90,26 @@ class Tally:
         """Note the licensed seats of each feature, also for the days that follow."""
         self._limits = limits
         for feature, limit in limits.items():
-            sums = self._sums_at(feature, ALL_USERS, at_s)
+            sums = self._select_day_totals(feature, ALL_USERS, at_s)
             sums.limit = max(sums.limit, limit)
 
-    def take_rows(self) -> list[Row]:
+    def pop_rows(self) -> list[UsageRow]:
         """Return what was counted since the last call."""
-        taken, self._sums = self._sums, {}
-        return [Row._make(key + _values(sums)) for key, sums in taken.items()]
+        taken, self._totals = self._totals, {}
+        return [UsageRow._make(key + _values(sums)) for key, sums in taken.items()]
 
-    def _sums_at(self, feature: str, user: str, at_s: float) -> _Sums:
-        if not self._day_from_s <= at_s < self._day_until_s:
+    def _select_day_totals(self, feature: str, user: str, at_s: float) -> _DailyTotals:
+        if not self._day_start_s <= at_s < self._day_end_s:
             day = local_day(at_s)
             midnight = datetime.combine(day, time())
-            self._day, self._day_from_s = day.isoformat(), midnight.timestamp()
-            self._day_until_s = (midnight + timedelta(days=1)).timestamp()
+            self._day, self._day_start_s = day.isoformat(), midnight.timestamp()
+            self._day_end_s = (midnight + timedelta(days=1)).timestamp()
         key = self._day, feature, user
-        if key not in self._sums:
-            self._sums[key] = _Sums(self._limits.get(feature, 0) if user == ALL_USERS else 0)
-        return self._sums[key]
+        if key not in self._totals:
+            self._totals[key] = _DailyTotals(
+                self._limits.get(feature, 0) if user == ALL_USERS else 0
+            )
+        return self._totals[key]
 
 
 def local_day(at_s: float) -> date:

@@ -15,7 +15,7 @@ from palclient.errors import PalError
 COMMAND_S = 60
 
 
-def create_missing(name: str) -> bool:
+def ensure_account(name: str) -> bool:
     """Create a system account without a login, and return whether it is new. Raises PalError."""
     if not _is_root() or _find_id(name) is not None:
         return False
@@ -35,7 +35,7 @@ def create_missing(name: str) -> bool:
     return True
 
 
-def hand_over(name: str, paths: Iterable[Path]) -> Iterator[Path]:
+def chown_private_files(name: str, paths: Iterable[Path]) -> Iterator[Path]:
     """Give the account those of these files that only root can read, and yield them."""
     if not (_is_root() and (number := _find_id(name))):
         return

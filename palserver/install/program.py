@@ -12,14 +12,14 @@ from palclient.directories import is_frozen
 from palclient.errors import ConfigError
 
 
-class Installed(NamedTuple):
+class InstalledService(NamedTuple):
     """A service that is already installed: its flags of ``run``, and its account."""
 
     flags: list[str]
     user: str
 
 
-def own_command() -> list[str]:
+def get_palserver_command() -> list[str]:
     """Return the words that start ``palserver``."""
     return [sys.executable] if is_frozen() else [sys.executable, "-m", "palserver"]
 

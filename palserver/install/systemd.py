@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
-from palserver.install.program import Installed, own_command
-from palserver.state_dir.directory import SERVICE_FOLDER
+from palserver.install.program import InstalledService, get_palserver_command
+from palserver.state_dir.directory import SERVICE_STATE_DIR
 
-UNITS = Path("/etc/systemd/system")
-USUAL_LICENSE = Path("/etc/palserver/license.dat")
+UNIT_DIR = Path("/etc/systemd/system")
+DEFAULT_LICENSE = Path("/etc/palserver/license.dat")
 SERVICE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 """The PATH that systemd gives a service."""
 
@@ -58,12 +58,12 @@ WantedBy=multi-user.target
 """
 
 
-def unit(flags: Sequence[str], state_dir: Path, user: str) -> str:
+def render_unit(flags: Sequence[str], state_dir: Path, user: str) -> str:
     """Return a unit for ``palserver run`` with these flags."""
-    command = [*own_command(), "run", *flags]
-    reload = [*own_command(), "reread", "--state-dir", str(state_dir)]
+    command = [*get_palserver_command(), "run", *flags]
+    reload = [*get_palserver_command(), "reread", "--state-dir", str(state_dir)]
     state = ""
-    if state_dir.parent == SERVICE_FOLDER.parent:
+    if state_dir.parent == SERVICE_STATE_DIR.parent:
         state = f"StateDirectory={_word(state_dir.name)}\nStateDirectoryMode=0700\n"
     return _UNIT.format(user=user, start=_line(command), reload=_line(reload), state=state)
 
@@ -92,20 +92,20 @@ def _word(text: str) -> str:
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
 
 
-def read_installed(name: str) -> Installed | None:
+def read_installed(name: str) -> InstalledService | None:
     """Return what the unit of this name runs; None unless that is palserver."""
     with suppress(OSError, ValueError):
-        text = (UNITS / f"{name}.service").read_text("utf-8").replace("\\\n", " ")
+        text = (UNIT_DIR / f"{name}.service").read_text("utf-8").replace("\\\n", " ")
         if start := re.search(r'^ExecStart=.*?palserver"? run (.*)', text, re.MULTILINE):
             flags = [each.replace("%%", "%").replace("$$", "$") for each in shlex.split(start[1])]
-            return Installed(flags, ["root", *re.findall(r"(?m)^User=(\S+)", text)][-1])
+            return InstalledService(flags, ["root", *re.findall(r"(?m)^User=(\S+)", text)][-1])
     return None
 
 
-def has_added_rights(name: str) -> bool:
+def has_privilege_overrides(name: str) -> bool:
     """Return whether a drop-in may let the service read or write more than its account can."""
     with suppress(OSError):
-        for path in (UNITS / f"{name}.service.d").glob("*.conf"):
+        for path in (UNIT_DIR / f"{name}.service.d").glob("*.conf"):
             if re.search(
                 rb"(?m)^\s*\w*(?:User|Groups?|Capabilities|Directory)=", path.read_bytes()
             ):
@@ -129,7 +129,7 @@ def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) ->
     Raises:
         PalError: It cannot be installed, or does not start.
     """
-    path = UNITS / f"{name}.service"
+    path = UNIT_DIR / f"{name}.service"
     # It fails without systemd or the right to use it, before anything is written.
     _systemctl("daemon-reload")
     try:
@@ -164,7 +164,7 @@ def _put_back(path: Path, old: bytes) -> str:
 
 def uninstall(name: str) -> Path:
     """Stop and remove a unit. Returns its file. Raises PalError."""
-    path = UNITS / f"{name}.service"
+    path = UNIT_DIR / f"{name}.service"
     try:
         _check_ours(path)
         _systemctl("disable", "--now", path.name)

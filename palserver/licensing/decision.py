@@ -1,19 +1,19 @@
-"""`Decision`: the master's reply to a request, and the records that it must store first."""
+"""`RequestDecision`: the master's reply to a request, and the records that it must store first."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Protocol
 
-from palserver.licensing.rules.option_rules import describe_seen
+from palserver.licensing.rules.option_rules import describe_requester
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.limits import SEATS_LIMIT
-from palserver.model.problems import Outcome, problem
+from palserver.model.limits import MAX_SEATS_PER_CHECKOUT
+from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
-from palserver.model.seats import Record, Version
+from palserver.model.seats import Record, RecordVersion
 
-BACKLOG_LIMIT = SEATS_LIMIT // 2
+MAX_PENDING_RECORDS = MAX_SEATS_PER_CHECKOUT // 2
 """How many records may wait to be stored before the master puts off requests for many seats.
 
 Above this number, it grants and takes back only checkouts of one seat. Otherwise a few requests for
@@ -21,10 +21,12 @@ thousands of seats could occupy the master for seconds, and the other servers wo
 had failed.
 """
 
-BUSY = problem("overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05)
+BUSY_RESPONSE = problem_response(
+    "overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05
+)
 
 
-class WriteLog(Protocol):
+class SeatWriteLog(Protocol):
     """Tells the licensing rules which of the master's decisions are not stored yet.
 
     The master stores the records of each decision in one write to the seat table, and numbers these
@@ -36,14 +38,14 @@ class WriteLog(Protocol):
     """
 
     term: int
-    next_version: Version
+    next_version: RecordVersion
 
-    def unconfirmed_records(self) -> int:
+    def count_pending_records(self) -> int:
         """Count the records that are decided and not stored yet."""
 
 
 @fast_dataclass
-class Decision:
+class RequestDecision:
     """The reply to a request, and what must be stored before it is sent.
 
     Attributes:
@@ -55,18 +57,18 @@ class Decision:
         usage: The events to log when the reply is sent.
     """
 
-    reply: Outcome
-    needs_op: int = 0
+    response: ApiResponse
+    required_write: int = 0
     records: tuple[Record, ...] = ()
-    usage: tuple[UsageEvent, ...] = ()
+    usage_events: tuple[UsageEvent, ...] = ()
 
 
-def deny(request: Checkout, refused: Outcome) -> Decision:
+def deny(request: Checkout, error: ApiResponse) -> RequestDecision:
     """Return the decision that answers a checkout with ``refused``, and logs that as a denial."""
-    body = {**refused.body, "detail": f"{refused.body['detail']} {describe_seen(request)}"}
-    refused = replace(refused, body=body)
+    body = {**error.body, "detail": f"{error.body['detail']} {describe_requester(request)}"}
+    error = replace(error, body=body)
     reason = str(body["title"])
     kind = body["type"]
     code = body["code"]
     event = request_event("DENIED", request, reason=reason, type=kind, code=code)
-    return Decision(reply=refused, usage=(event,))
+    return RequestDecision(response=error, usage_events=(event,))

@@ -9,26 +9,26 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from palserver.licensing.allocation.write_planner import WritePlanner
-from palserver.licensing.decision import Decision, WriteLog
+from palserver.licensing.allocation.write_planner import SeatWritePlanner
+from palserver.licensing.decision import RequestDecision, SeatWriteLog
 from palserver.licensing.rules.option_rules import OptionRules
-from palserver.licensing.tracking.expiry import STEPS_LIMIT, EndTimes
+from palserver.licensing.tracking.expiry import MAX_EXPIRY_CHECKS, LeaseExpirySchedule
 from palserver.licensing.tracking.lingering import is_lingering
-from palserver.licensing.tracking.queue import QUEUED_PREFIX, WaitQueue
-from palserver.licensing.tracking.removal import outlived
-from palserver.licensing.tracking.seat_counts import SeatCounts
-from palserver.licensing.tracking.sharing import SUITE_PREFIX, Groups
+from palserver.licensing.tracking.queue import QUEUED_PREFIX, CheckoutWaitQueue
+from palserver.licensing.tracking.removal import iter_unlicensed_leases
+from palserver.licensing.tracking.seat_counts import HeldSeatCounts
+from palserver.licensing.tracking.sharing import SUITE_PREFIX, SharingGroupIndex
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.model import timing
 from palserver.model.node_config import NodeConfig
-from palserver.model.problems import Outcome
-from palserver.model.seats import Grant, Record, SeatRecord, Table, grant_of
+from palserver.model.problems import ApiResponse
+from palserver.model.seats import Record, SeatGrant, SeatRecord, SeatTable, require_grant
 
 LICENSE_ENDED = "LICENSE ENDED"
 """The reason in the log for a lease that has outlived its license."""
 
 
-class TermState:
+class MasterTermState:
     """The seat table during one term of a master, with the indexes and rules that decisions use.
 
     In all methods, ``now`` is the master's elapsed time in seconds.
@@ -52,8 +52,8 @@ class TermState:
     def __init__(
         self,
         config: NodeConfig,
-        table: Table,
-        write_log: WriteLog,
+        table: SeatTable,
+        write_log: SeatWriteLog,
         *,
         failover_s: float,
         now: float,
@@ -64,25 +64,29 @@ class TermState:
         self.table = table
         self.write_log = write_log
         self.rules = rules
-        self.grown_ttl_s = 0.0
+        self.extended_ttl_s = 0.0
         self.failover_s = failover_s
-        self.poll_s = timing.poll_s(config.ttl_s)
+        self.queue_poll_s = timing.queue_poll_interval_s(config.ttl_s)
         self._grace_s = grace_s
-        self.has_cutoff = grace_s != timing.NEVER
-        self.groups = Groups(table)
-        self.ends = EndTimes()
-        self._began = now
+        self.enforces_license_expiry = grace_s != timing.NEVER
+        self.groups = SharingGroupIndex(table)
+        self.expiry_schedule = LeaseExpirySchedule()
+        self._term_started_at = now
         # A table of 100,000 leases would delay the first answers if all were scheduled here.
-        self._unscheduled = list(table.held())
-        self.queue = WaitQueue(self._unscheduled)
-        self.counts: SeatCounts | None = None
-        self.schedule_some()
+        self._unscheduled = list(table.held_checkouts())
+        self.queue = CheckoutWaitQueue(self._unscheduled)
+        self.counts: HeldSeatCounts | None = None
+        self.schedule_inherited_leases()
 
     @property
     def next_expiry(self) -> float:
         """The time at which `LicenseService.expire` must run again. No lease expires earlier."""
         is_counting = self.counts is not None and not self.counts.is_complete
-        return self._began if self._unscheduled or is_counting else self.ends.next_check_at
+        return (
+            self._term_started_at
+            if self._unscheduled or is_counting
+            else self.expiry_schedule.next_check_at
+        )
 
     def update_indexes(self, records: Sequence[Record]) -> None:
         """Update the index of shared seats, and the counts for MAX and RESERVE, for new records.
@@ -93,7 +97,7 @@ class TermState:
         if self.counts is not None:
             self.counts.update(records)
 
-    def count_seats(self) -> SeatCounts | None:
+    def get_seat_counts(self) -> HeldSeatCounts | None:
         """Return the counts of held seats for MAX, RESERVE and LINGER; None without such rules.
 
         The counts are made by a scan of the seat table, once for each options file. For a large
@@ -102,12 +106,12 @@ class TermState:
         if self.rules is None or not self.rules.needs_counts:
             return None
         if self.counts is None or self.counts.rules is not self.rules:
-            self.counts = SeatCounts(self.rules, self.table)
+            self.counts = HeldSeatCounts(self.rules, self.table)
         return self.counts
 
-    def planner(self, now: float) -> WritePlanner:
-        """Return a `WritePlanner` that makes the records for the next write to the seat table."""
-        return WritePlanner(
+    def create_planner(self, now: float) -> SeatWritePlanner:
+        """Return a `SeatWritePlanner` that makes the records for the next write to the seat table."""
+        return SeatWritePlanner(
             config=self.config,
             rules=self.rules,
             table=self.table,
@@ -118,22 +122,27 @@ class TermState:
 
     # --- what a reply waits for -------------------------------------------------------------------
 
-    def decision(
+    def build_decision(
         self,
-        reply: Outcome,
+        response: ApiResponse,
         records: Sequence[Record],
-        usage: Sequence[UsageEvent],
-        needs_op: int = 0,
-    ) -> Decision:
-        """Return a `Decision` whose reply the master sends only after ``records`` are stored.
+        usage_events: Sequence[UsageEvent],
+        required_write: int = 0,
+    ) -> RequestDecision:
+        """Return a `RequestDecision` whose reply the master sends only after ``records`` are stored.
 
         If there are no records, the reply may still depend on the records of an earlier decision.
         ``needs_op`` is then the serial number of the write that stores them, or 0 for none.
         """
-        needs_op = self.write_log.next_version.op if records else needs_op
-        return Decision(reply=reply, needs_op=needs_op, records=tuple(records), usage=tuple(usage))
+        required_write = self.write_log.next_version.op if records else required_write
+        return RequestDecision(
+            response=response,
+            required_write=required_write,
+            records=tuple(records),
+            usage_events=tuple(usage_events),
+        )
 
-    def op_of(self, record: Record) -> int:
+    def get_write_number(self, record: Record) -> int:
         """Return the serial number of the write that stores ``record`` in the seat table.
 
         A reply that depends on the record must wait until that write is done. A record from an
@@ -143,23 +152,23 @@ class TermState:
 
     # --- keeping seats ----------------------------------------------------------------------------
 
-    def schedule_some(self) -> None:
-        """Set the expiry times of the next `STEPS_LIMIT` leases that this master has taken over.
+    def schedule_inherited_leases(self) -> None:
+        """Set the expiry times of the next `MAX_EXPIRY_CHECKS` leases that this master has taken over.
 
         Renewals are not stored, so a new master cannot know when a lease was last renewed. Each
         lease therefore gets a full ttl from the start of this term. So does each place in a queue.
         """
-        some = self._unscheduled[-STEPS_LIMIT:]
-        del self._unscheduled[-STEPS_LIMIT:]
+        some = self._unscheduled[-MAX_EXPIRY_CHECKS:]
+        del self._unscheduled[-MAX_EXPIRY_CHECKS:]
         for seat in some:
-            grant = grant_of(seat)
+            grant = require_grant(seat)
             # The seats of a suite end with those of the component.
             if grant.id.startswith(SUITE_PREFIX):
                 continue
-            if grant.id not in self.ends and self.table.holding(grant.id):
-                self.extend(grant, self._began)
+            if grant.id not in self.expiry_schedule and self.table.first_seat(grant.id):
+                self.extend_lease(grant, self._term_started_at)
 
-    def extend(self, grant: Grant, now: float) -> None:
+    def extend_lease(self, grant: SeatGrant, now: float) -> None:
         """Keep the seats of a checkout, or its place in a queue, for another ttl from ``now``.
 
         A borrowed seat is instead kept until one ttl after the end of the loan, since the
@@ -170,13 +179,13 @@ class TermState:
         # while the server's clock was a year ahead. After the clock is corrected, the seat is kept
         # for 3 days, and not for a year.
         since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
-        self.ends.extend(grant.id, since + timing.held_s(grant.ttl_s))
+        self.expiry_schedule.set_expiry(grant.id, since + timing.with_drift_margin_s(grant.ttl_s))
 
-    def is_borrowed(self, grant: Grant, now: float) -> bool:
+    def is_borrowed(self, grant: SeatGrant, now: float) -> bool:
         """Whether this grant is a loan that has not ended yet."""
         return grant.borrowed_until > self.config.safe_epoch_s + now
 
-    def is_on_loan(self, grant: Grant, now: float) -> bool:
+    def is_within_borrow_period(self, grant: SeatGrant, now: float) -> bool:
         """Whether this grant is a loan that has begun and has not ended yet.
 
         A loan that begins in the future was dated by a wrong clock, and does not count.
@@ -198,12 +207,12 @@ class TermState:
         """
         if not ids:
             return [], []
-        seats, usage = self.planner(now).released(ids, reason, is_replaced=is_replaced)
+        seats, usage = self.create_planner(now).plan_release(ids, reason, is_replaced=is_replaced)
         for checkout_id in ids:
-            self.ends.drop(checkout_id)
+            self.expiry_schedule.discard(checkout_id)
         for seat in seats:
             if seat.grant and is_lingering(seat.grant):
-                self.extend(seat.grant, now)
+                self.extend_lease(seat.grant, now)
         return [*seats], usage
 
     def leave_queue(
@@ -213,23 +222,25 @@ class TermState:
 
         Both results are empty if the checkout is not queued. ``reason`` is for the log.
         """
-        request = self.queue.leave(checkout_id)
+        request = self.queue.remove(checkout_id)
         if request is None:
             return (), ()
-        self.ends.drop(QUEUED_PREFIX + checkout_id)
-        freed = self.table.freed(QUEUED_PREFIX + checkout_id, self.write_log.next_version)
+        self.expiry_schedule.discard(QUEUED_PREFIX + checkout_id)
+        freed = self.table.plan_release(QUEUED_PREFIX + checkout_id, self.write_log.next_version)
         return freed, (request_event("DEQUEUED", request, reason=reason),)
 
-    def outlived(self, ids: Iterable[str], now: float) -> Collection[str]:
+    def find_unlicensed_leases(self, ids: Iterable[str], now: float) -> Collection[str]:
         """Return the ``ids`` of the leases that must end because their license line has ended.
 
         The server lets a lease go on for a grace time after the end of its line. After that, the
         lease may stay only if the feature's other lines cover its version and have enough seats for
         all holders.
         """
-        if not self.has_cutoff:
+        if not self.enforces_license_expiry:
             return ()
         wall_s = self.config.safe_epoch_s + now
         return dict.fromkeys(
-            outlived(self.table, self.config, ids, wall_s=wall_s, grace_s=self._grace_s)
+            iter_unlicensed_leases(
+                self.table, self.config, ids, wall_s=wall_s, grace_s=self._grace_s
+            )
         )

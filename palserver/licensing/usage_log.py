@@ -8,9 +8,9 @@ from typing import Literal
 
 from palclient.text.excerpt import escape_as_word
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.problems import utc_text
-from palserver.model.requests import ADDRESS_MEMBER, Checkout
-from palserver.model.seats import Grant, holder_of
+from palserver.model.problems import format_utc
+from palserver.model.requests import ADDRESS_KEY, Checkout
+from palserver.model.seats import SeatGrant, strip_holder_metadata
 
 
 @fast_dataclass
@@ -27,9 +27,9 @@ class UsageEvent:
         details: Further facts, such as the code of a denial or the position in a queue.
     """
 
-    word: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
+    kind: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
     feature: str
-    checkout: Checkout | Grant
+    checkout: Checkout | SeatGrant
     holder: Mapping[str, object]
     address: str
     reason: str = ""
@@ -44,7 +44,7 @@ class UsageEvent:
             escape_as_word(str(holder.get("user", ""))),
             escape_as_word(str(holder.get("host", ""))),
         )
-        text = f'{self.word}: "{escape_as_word(self.feature)}" {user}@{host}'
+        text = f'{self.kind}: "{escape_as_word(self.feature)}" {user}@{host}'
         notes = [f"({count} licenses)"] if count > 1 else []
         if self.reason:
             # FLEXnet adds a code of its own source; we have none.
@@ -62,11 +62,11 @@ class UsageEvent:
         """
         lines = [self.text]
         grant = self.checkout
-        if self.word in {"IN", "DEQUEUED"}:
+        if self.kind in {"IN", "DEQUEUED"}:
             return lines
         who = escape_as_word(f"{self.holder.get('user')}@{self.holder.get('host')}")
-        if isinstance(grant, Grant) and grant.borrowed_until:
-            until = utc_text(grant.borrowed_until)
+        if isinstance(grant, SeatGrant) and grant.borrowed_until:
+            until = format_utc(grant.borrowed_until)
             lines.append(f"Loan of {escape_as_word(self.feature)} to {who} until {until}")
         if address := self.address:
             lines.append(f"Address of {who} is {escape_as_word(address)}")
@@ -78,7 +78,7 @@ class UsageEvent:
 
 
 def request_event(
-    word: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],
+    kind: Literal["OUT", "DENIED", "QUEUED", "DEQUEUED"],
     request: Checkout,
     *,
     reason: str = "",
@@ -86,7 +86,7 @@ def request_event(
 ) -> UsageEvent:
     """Return the log event for a request, such as its denial or its entry into a queue."""
     return UsageEvent(
-        word=word,
+        kind=kind,
         feature=request.feature,
         checkout=request,
         holder=request.holder,
@@ -97,9 +97,9 @@ def request_event(
 
 
 def seat_event(
-    word: Literal["OUT", "IN"],
+    kind: Literal["OUT", "IN"],
     feature: str,
-    grant: Grant,
+    grant: SeatGrant,
     *,
     seq: int,
     seats: int,
@@ -111,13 +111,13 @@ def seat_event(
     shares seats with other checkouts.
     """
     details = {"seq": seq} if seats == grant.count else {"seq": seq, "seats": seats}
-    client = grant.client
+    client = grant.holder_with_metadata
     return UsageEvent(
-        word=word,
+        kind=kind,
         feature=feature,
         checkout=grant,
-        holder=holder_of(client),
-        address=client.get(ADDRESS_MEMBER, ""),
+        holder=strip_holder_metadata(client),
+        address=client.get(ADDRESS_KEY, ""),
         reason=reason,
         details=details,
     )

@@ -9,13 +9,13 @@ DEFAULT_PORTS = range(27000, 27010)
 """Where a server listens whose SERVER line names no port (T13)."""
 
 
-def named(address: tuple[str, int]) -> str:
+def format_server_name(address: tuple[str, int]) -> str:
     """Return an address as a SERVERNAME entry: ``27000@host``, or ``@host`` for port 0."""
     host, port = address
     return f"{port or ''}@[{host}]" if ":" in host else f"{port or ''}@{host}"
 
 
-def is_among(name: str, names: Iterable[str]) -> bool:
+def matches_any_server(name: str, names: Iterable[str]) -> bool:
     """Whether a ``port@host`` is one of these. Either side may leave out the port or the domain.
 
     >>> [is_among("27000@lic1", [each]) for each in ("@LIC1", "27000@lic1.example", "27001@lic1")]
@@ -37,7 +37,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def plain_address(text: str) -> str:
+def normalize_ip_address(text: str) -> str:
     """Return a client's IP address without the port that some proxies add, and without a zone.
 
     >>> [plain_address(each) for each in ("10.0.0.7:5123", "[fe80::7%2]:5123", "::ffff:10.0.0.7")]

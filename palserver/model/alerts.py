@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from palclient.text.source import REMOVE_TXT_ADVICE
-from palserver.model.license_lines import LicensedLine, count_for_version, valid_spans
-from palserver.model.problems import utc_text
+from palserver.model.license_lines import PoolLine, count_for_version, valid_spans
+from palserver.model.problems import format_utc
 from palserver.model.timing import LONG_AGO
 
-NAMES_SHOWN = 3
+MAX_NAMES_SHOWN = 3
 
-Pools = Mapping[str, Sequence[LicensedLine]]
+LinesByFeature = Mapping[str, Sequence[PoolLine]]
 """The license lines behind each feature."""
 
 
@@ -25,31 +25,31 @@ class Alert:
     text: str
 
 
-class Condition(NamedTuple):
+class ServerHealth(NamedTuple):
     """A server's health: the state that its ``/healthz`` names, and the texts of its alerts."""
 
     health: str
     warnings: Sequence[str]
 
 
-def some_of(names: Sequence[str]) -> str:
+def abbreviate_names(names: Sequence[str]) -> str:
     """Return the first names, and how many more there are."""
-    more = len(names) - NAMES_SHOWN
-    return ", ".join(names[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
+    more = len(names) - MAX_NAMES_SHOWN
+    return ", ".join(names[:MAX_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
 
 
-def has_valid_line(pools: Pools, wall_s: float) -> bool:
+def has_valid_line(pools: LinesByFeature, wall_s: float) -> bool:
     """Return whether any seat can be granted."""
     return any(line.is_valid_at(wall_s) for lines in pools.values() for line in lines)
 
 
 def license_alerts(
-    pools: Pools,
+    pools: LinesByFeature,
     wall_s: float,
-    coming: Mapping[float, Pools] | None = None,
+    upcoming: Mapping[float, LinesByFeature] | None = None,
     *,
-    notice_s: float,
-    unread: Sequence[str] = (),
+    warn_before_s: float,
+    ignored_files: Sequence[str] = (),
 ) -> Iterator[Alert]:
     """Warn of seats that end soon, and of pools whose lines have all ended; once for each date.
 
@@ -58,18 +58,16 @@ def license_alerts(
     """
     ending: dict[float, list[str]] = {}
     for feature, lines in pools.items():
-        stages = {LONG_AGO: lines} | {at: e.get(feature, ()) for at, e in (coming or {}).items()}
+        stages = {LONG_AGO: lines} | {at: e.get(feature, ()) for at, e in (upcoming or {}).items()}
         last = max(line.until_s for line in lines)
         for end in {*stages, *(line.until_s for each in stages.values() for line in each)}:
-            is_near = wall_s < end <= wall_s + notice_s
+            is_near = wall_s < end <= wall_s + warn_before_s
             if (is_near and not _is_renewed(stages, end)) or wall_s >= end == last:
                 ending.setdefault(end, []).append(feature)
     for end, features in sorted(ending.items()):
-        text = _ending("license", f"A license of {some_of(features)}", end, wall_s).text
-        if unread:
-            text += (
-                f" {some_of(unread)} {'are' if unread[1:] else 'is'} not read. {REMOVE_TXT_ADVICE}"
-            )
+        text = _ending("license", f"A license of {abbreviate_names(features)}", end, wall_s).text
+        if ignored_files:
+            text += f" {abbreviate_names(ignored_files)} {'are' if ignored_files[1:] else 'is'} not read. {REMOVE_TXT_ADVICE}"
         yield Alert(kind="license", text=text)
     if not pools:
         text = "No seat is granted: the license has no line that is served. The log says why."
@@ -82,7 +80,7 @@ def license_alerts(
         yield Alert(kind="license", text=text)
 
 
-def _is_renewed(stages: Mapping[float, Sequence[LicensedLine]], end_s: float) -> bool:
+def _is_renewed(stages: Mapping[float, Sequence[PoolLine]], end_s: float) -> bool:
     """Whether each version has as many seats from this time on as before it."""
     before, after = (
         valid_spans(stages[max(at for at in stages if at <= wall_s)], wall_s)
@@ -93,15 +91,15 @@ def _is_renewed(stages: Mapping[float, Sequence[LicensedLine]], end_s: float) ->
 
 
 def certificate_alerts(
-    until_s: float, wall_s: float, use: str = "TLS", *, notice_s: float
+    until_s: float, wall_s: float, purpose: str = "TLS", *, warn_before_s: float
 ) -> Iterator[Alert]:
     """Warn of a certificate that ends soon, or has ended."""
-    if until_s <= wall_s + notice_s:
-        yield _ending("certificate", f"The {use} certificate", until_s, wall_s)
+    if until_s <= wall_s + warn_before_s:
+        yield _ending("certificate", f"The {purpose} certificate", until_s, wall_s)
 
 
 def _ending(kind: str, subject: str, until_s: float, wall_s: float) -> Alert:
     verb = "expires" if wall_s < until_s else "expired"
-    last_day = utc_text(until_s - 1)[:10]
+    last_day = format_utc(until_s - 1)[:10]
     text = f"{subject} {verb} on {last_day}. Install a new one, and run `palserver reread`."
     return Alert(kind=kind, text=text)

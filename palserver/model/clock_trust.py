@@ -13,25 +13,25 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from palserver.model.alerts import Alert
-from palserver.model.problems import utc_text
+from palserver.model.problems import format_utc
 from palserver.model.timing import HOUR_S
 
 DAY_S = 24 * HOUR_S
 
-JUMP_S = 60.0
+CLOCK_JUMP_THRESHOLD_S = 60.0
 """Two clocks count as agreeing if they differ by no more than this. A larger step is a jump."""
 
-DOUBT_S = HOUR_S, DAY_S
+DISTRUST_RANGE_S = HOUR_S, DAY_S
 """The shortest and the longest time for which a jump of the clock is doubted.
 
 Within these bounds, a jump by five hours is doubted for five hours. Then the new time is believed.
 """
 
-DOWNTIME_S = 90 * DAY_S
+MAX_PLAUSIBLE_DOWNTIME_S = 90 * DAY_S
 """A start that seems to be later than this after the last run counts as a jump."""
 
 
-class Epochs(NamedTuple):
+class ClockOffsets(NamedTuple):
     """Two readings of one server's clock, each given as what it showed when elapsed time was 0.
 
     ``wall_s`` is the clock as it is. ``trusted_s`` leaves out a recent jump that is still doubted;
@@ -42,7 +42,7 @@ class Epochs(NamedTuple):
     trusted_s: float
 
 
-class SavedClock(NamedTuple):
+class SavedClockState(NamedTuple):
     """What a server saves of its clock for its next run, in seconds since 1970."""
 
     wall_s: float
@@ -50,7 +50,7 @@ class SavedClock(NamedTuple):
     doubted_until_s: float
 
 
-class ClockTrust:
+class ClockJumpMonitor:
     """Watches this server's wall clock for jumps, and compares it with the other servers' clocks.
 
     ``saved`` is what the server's last run has saved of its clock.
@@ -60,27 +60,34 @@ class ClockTrust:
         voters: The clocks of the other two servers of a triad as last seen, even if one is down.
     """
 
-    def __init__(self, wall_s: float, elapsed_s: float, saved: SavedClock | None = None) -> None:
-        self.own = Epochs(wall_s - elapsed_s, wall_s - elapsed_s)
-        self.others: Mapping[str, Epochs] = {}
-        self.voters: Sequence[Epochs] = ()
+    def __init__(
+        self, wall_s: float, elapsed_s: float, saved: SavedClockState | None = None
+    ) -> None:
+        self.local = ClockOffsets(wall_s - elapsed_s, wall_s - elapsed_s)
+        self.peers: Mapping[str, ClockOffsets] = {}
+        self.last_known_peers: Sequence[ClockOffsets] = ()
         self._doubted_until = 0.0
         # The trusted clock has stood still while the server was down.
         self._lacks_downtime = False
         if saved is None:
             return
         ahead_s = saved.wall_s - saved.trusted_s
-        if ahead_s and -JUMP_S < wall_s - saved.wall_s < abs(ahead_s) - JUMP_S:
-            self.own = self.own._replace(trusted_s=self.own.wall_s - ahead_s)
-            self._doubted_until = saved.doubted_until_s - self.own.wall_s
+        if (
+            ahead_s
+            and -CLOCK_JUMP_THRESHOLD_S
+            < wall_s - saved.wall_s
+            < abs(ahead_s) - CLOCK_JUMP_THRESHOLD_S
+        ):
+            self.local = self.local._replace(trusted_s=self.local.wall_s - ahead_s)
+            self._doubted_until = saved.doubted_until_s - self.local.wall_s
         elif not _is_downtime(wall_s - saved.trusted_s):
-            self._doubt(Epochs(self.own.wall_s, saved.trusted_s - elapsed_s), elapsed_s)
+            self._doubt(ClockOffsets(self.local.wall_s, saved.trusted_s - elapsed_s), elapsed_s)
             self._lacks_downtime = True
 
     @property
-    def is_in_doubt(self) -> bool:
+    def has_unconfirmed_jump(self) -> bool:
         """Whether the clock has jumped, and is neither back nor believed yet."""
-        return self.own.wall_s != self.own.trusted_s
+        return self.local.wall_s != self.local.trusted_s
 
     @property
     def safe_epoch_s(self) -> float:
@@ -89,10 +96,10 @@ class ClockTrust:
         It leaves out a doubted jump ahead. It is never later than this server's clock, nor than the
         time that a majority of the running servers has reached.
         """
-        clocks = sorted(map(min, (self.own, *self.others.values())))
-        return min(*self.own, clocks[(len(clocks) - 1) // 2])
+        clocks = sorted(map(min, (self.local, *self.peers.values())))
+        return min(*self.local, clocks[(len(clocks) - 1) // 2])
 
-    def majority_against(self, epoch_s: float) -> Epochs | None:
+    def find_overruling_clock(self, epoch_s: float) -> ClockOffsets | None:
         """Return the time of the other two servers, if they agree and neither shows ``epoch_s``.
 
         Their time then decides whether a license has started or ended. For example, this clock
@@ -102,59 +109,65 @@ class ClockTrust:
         After a restart, only one other clock may be known. What this clock showed before a jump
         then counts as the second vote, so that the restart does not end the license.
         """
-        if not self.voters or any(abs(each.wall_s - epoch_s) <= JUMP_S for each in self.voters):
+        if not self.last_known_peers or any(
+            abs(each.wall_s - epoch_s) <= CLOCK_JUMP_THRESHOLD_S for each in self.last_known_peers
+        ):
             return None
-        if len(self.voters) == 1:
+        if len(self.last_known_peers) == 1:
             # The time before the jump lacks the time for which this server was down. So the other
             # clock need not match it, but only be nearer to it than this clock is.
-            (voter,) = self.voters
-            before_s = self.own.trusted_s
+            (voter,) = self.last_known_peers
+            before_s = self.local.trusted_s
             is_nearer = abs(voter.wall_s - before_s) < abs(epoch_s - before_s)
             return voter if is_nearer else None
-        one, other = self.voters
-        if abs(one.wall_s - other.wall_s) > JUMP_S:
+        one, other = self.last_known_peers
+        if abs(one.wall_s - other.wall_s) > CLOCK_JUMP_THRESHOLD_S:
             return None
-        return Epochs(min(one.wall_s, other.wall_s), min(one.trusted_s, other.trusted_s))
+        return ClockOffsets(min(one.wall_s, other.wall_s), min(one.trusted_s, other.trusted_s))
 
-    def follow(self, wall_s: float, elapsed_s: float) -> None:
+    def update(self, wall_s: float, elapsed_s: float) -> None:
         """Compare the wall clock with elapsed time, and begin or end the doubt of a jump."""
         epoch_s = wall_s - elapsed_s
-        step_s = epoch_s - self.own.wall_s
-        if abs(step_s) > JUMP_S:
-            self._doubt(self.own._replace(wall_s=epoch_s), elapsed_s)
-            if self._lacks_downtime and _is_downtime(epoch_s - self.own.trusted_s):
+        step_s = epoch_s - self.local.wall_s
+        if abs(step_s) > CLOCK_JUMP_THRESHOLD_S:
+            self._doubt(self.local._replace(wall_s=epoch_s), elapsed_s)
+            if self._lacks_downtime and _is_downtime(epoch_s - self.local.trusted_s):
                 self._doubted_until = elapsed_s
-        elif not self.is_in_doubt:
-            self.own = Epochs(epoch_s, epoch_s)
+        elif not self.has_unconfirmed_jump:
+            self.local = ClockOffsets(epoch_s, epoch_s)
         elif abs(step_s) > 1:
-            self.own = self.own._replace(wall_s=epoch_s)
+            self.local = self.local._replace(wall_s=epoch_s)
         # A doubt ends early if the clock is set back to the trusted time, or if another server
         # trusts the new time.
-        witnesses = (self.own, *self.others.values())
-        is_confirmed = any(abs(epoch_s - each.trusted_s) <= JUMP_S for each in witnesses)
+        witnesses = (self.local, *self.peers.values())
+        is_confirmed = any(
+            abs(epoch_s - each.trusted_s) <= CLOCK_JUMP_THRESHOLD_S for each in witnesses
+        )
         if is_confirmed or elapsed_s >= self._doubted_until:
-            self.own = Epochs(epoch_s, epoch_s)
+            self.local = ClockOffsets(epoch_s, epoch_s)
             self._lacks_downtime = False
 
-    def to_save(self, elapsed_s: float) -> SavedClock:
+    def snapshot(self, elapsed_s: float) -> SavedClockState:
         """Return the state of the clock, which the server's next run needs to notice a jump."""
-        wall_s, trusted_s = self.own
-        return SavedClock(wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._doubted_until)
+        wall_s, trusted_s = self.local
+        return SavedClockState(
+            wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._doubted_until
+        )
 
     def alerts(self) -> Iterator[Alert]:
         """Warn of a jump while it is in doubt, and of other servers whose clocks differ."""
-        if self.is_in_doubt:
-            until = utc_text(self.own.wall_s + self._doubted_until)[:16].replace("T", " ")
+        if self.has_unconfirmed_jump:
+            until = format_utc(self.local.wall_s + self._doubted_until)[:16].replace("T", " ")
             yield Alert(
                 kind="clock",
-                text=f"The clock has jumped {_describe(self.own.wall_s - self.own.trusted_s)}."
+                text=f"The clock has jumped {_describe(self.local.wall_s - self.local.trusted_s)}."
                 f" If it is wrong, correct it before it shows {until} UTC. Until then, borrowed"
                 " seats and the usage history go by the earlier time.",
             )
-        if self.majority_against(self.own.wall_s):
+        if self.find_overruling_clock(self.local.wall_s):
             agreeing = (
                 "The clocks of the other two servers"
-                if len(self.voters) == 2
+                if len(self.last_known_peers) == 2
                 else "Another server's clock and this clock before its jump"
             )
             yield Alert(
@@ -162,22 +175,24 @@ class ClockTrust:
                 text=f"{agreeing} agree, so licenses and borrowed seats go by their time. Correct"
                 " this server's clock, unless it is the right one.",
             )
-        for name, other in sorted(self.others.items()):
-            if abs(ahead_s := other.wall_s - self.own.wall_s) > JUMP_S:
+        for name, other in sorted(self.peers.items()):
+            if abs(ahead_s := other.wall_s - self.local.wall_s) > CLOCK_JUMP_THRESHOLD_S:
                 yield Alert(
                     kind="clock",
                     text=f"The clocks differ: that of {name} is {_describe(ahead_s)}, compared with"
                     " this server's. Let all three servers follow a time server (NTP).",
                 )
 
-    def _doubt(self, own: Epochs, elapsed_s: float) -> None:
-        self.own = own
+    def _doubt(self, own: ClockOffsets, elapsed_s: float) -> None:
+        self.local = own
         width_s = abs(own.wall_s - own.trusted_s)
-        self._doubted_until = elapsed_s + min(max(width_s, DOUBT_S[0]), DOUBT_S[1])
+        self._doubted_until = elapsed_s + min(
+            max(width_s, DISTRUST_RANGE_S[0]), DISTRUST_RANGE_S[1]
+        )
 
 
 def _is_downtime(seconds: float) -> bool:
-    return -JUMP_S <= seconds <= DOWNTIME_S
+    return -CLOCK_JUMP_THRESHOLD_S <= seconds <= MAX_PLAUSIBLE_DOWNTIME_S
 
 
 def _describe(ahead_s: float) -> str:

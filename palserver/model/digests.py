@@ -11,14 +11,14 @@ from hashlib import sha256
 from operator import attrgetter
 
 from palclient.licenses.options.reader import OptionsFile
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import PoolLine
 from palserver.model.node_config import NodeConfig
 
 DIGEST_DIGITS = 12
 
 _RULE = attrgetter("keyword", "feature", "qualifier", "type", "name", "count", "linger_s")
 
-PARTS = {
+CONFIG_PARTS = {
     "servers": "other SERVER lines",
     "licenses": "other licenses",
     "options": "another options file",
@@ -29,9 +29,9 @@ PARTS = {
 def digest_configuration(
     config: NodeConfig,
     options: OptionsFile | None,
-    pools: Mapping[str, Sequence[LicensedLine]] | None = None,
+    pools: Mapping[str, Sequence[PoolLine]] | None = None,
 ) -> str:
-    """Return a digest for each of ``PARTS``, separated by blanks.
+    """Return a digest for each of ``CONFIG_PARTS``, separated by blanks.
 
     Comments, blank lines and the paths of the files do not count. ``pools`` are compared in the
     place of the lines of ``config``.
@@ -55,7 +55,7 @@ def digest_configuration(
     )
 
 
-def _terms(line: LicensedLine) -> tuple[str, ...]:
+def _terms(line: PoolLine) -> tuple[str, ...]:
     """Further terms of a line. Without any, the digest equals that of earlier releases."""
     terms = line.shared_by is not None, line.shared_by, line.suite, line.vendor_string
     return (repr(terms),) if any(terms) else ()
@@ -79,7 +79,7 @@ def differing_parts(digests: str, others: str) -> tuple[str, ...]:
     >>> differing_parts("1 2 3", "1 9 8"), differing_parts("1 2 3", "")
     (('licenses', 'options'), ())
     """
-    pairs = zip(PARTS, digests.split(), others.split(), strict=False)
+    pairs = zip(CONFIG_PARTS, digests.split(), others.split(), strict=False)
     return tuple([part for part, here, there in pairs if here != there])
 
 
@@ -92,11 +92,11 @@ def with_access_keys(digests: str, keys: Iterable[bytes]) -> str:
     return f"{digests} {sha256(joined).hexdigest()[:DIGEST_DIGITS]}" if joined else digests
 
 
-def have_other_keys(digests: str, others: str) -> bool:
+def access_keys_differ(digests: str, others: str) -> bool:
     """Return whether two servers differ in their access keys, or in whether they need any."""
     return bool(digests and others) and digests.split()[3:] != others.split()[3:]
 
 
 def digests_by_part(digests: str) -> dict[str, str]:
     """Return the digests for the protocol's status reply."""
-    return dict(zip(PARTS, digests.split(), strict=True))
+    return dict(zip(CONFIG_PARTS, digests.split(), strict=True))

@@ -11,16 +11,16 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NoReturn
 
-from palserver.model.limits import NUMBER_LIMIT, TEXT_LIMIT
+from palserver.model.limits import MAX_JSON_INTEGER, MAX_TEXT_LENGTH
 
 # Optional, and only for the usual cases: the standard library decides all others.
 try:
     from msgspec import DecodeError
     from msgspec import json as fast_json
 
-    IS_FAST = True
+    HAS_MSGSPEC = True
 except ImportError:
-    IS_FAST = False
+    HAS_MSGSPEC = False
 
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _SHOWN_CHARACTERS = 60
@@ -39,7 +39,7 @@ def _finite(text: str) -> float:
 
 
 def _not_a_number(text: str) -> NoReturn:
-    raise ValueError(f"{text[:TEXT_LIMIT]} is not a JSON number")
+    raise ValueError(f"{text[:MAX_TEXT_LENGTH]} is not a JSON number")
 
 
 _DECODER = json.JSONDecoder(parse_float=_finite, parse_constant=_not_a_number)
@@ -47,23 +47,23 @@ _COMPACT = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circul
 _SPACED = json.JSONEncoder(default=dict, allow_nan=False, check_circular=False)
 
 
-def to_json(value: object, *, is_spaced: bool = False) -> str:
+def to_json(value: object, *, spaced: bool = False) -> str:
     """Encode as one line of ASCII. Raises ValueError for a number that JSON cannot represent."""
-    if IS_FAST:
+    if HAS_MSGSPEC:
         try:
             content = fast_json.encode(value)
             # msgspec writes null for NaN and infinity.
             if b"null" not in content:
-                content = fast_json.format(content, indent=0) if is_spaced else content
+                content = fast_json.format(content, indent=0) if spaced else content
                 return content.decode("ascii")
         except (TypeError, UnicodeError):
             pass
-    return (_SPACED if is_spaced else _COMPACT).encode(value)
+    return (_SPACED if spaced else _COMPACT).encode(value)
 
 
 def from_json(content: bytes) -> Any:
     """Decode JSON in UTF-8 with finite numbers. Raises ValueError, or RecursionError."""
-    if IS_FAST:
+    if HAS_MSGSPEC:
         try:
             return fast_json.decode(content)
         # Before msgspec 0.21 DecodeError is not a ValueError.
@@ -72,7 +72,7 @@ def from_json(content: bytes) -> Any:
     return _DECODER.decode(content.decode("utf-8"))
 
 
-def read_int(value: object, name: str, *, minimum: int = 0, maximum: int = NUMBER_LIMIT) -> int:
+def read_int(value: object, name: str, *, minimum: int = 0, maximum: int = MAX_JSON_INTEGER) -> int:
     """Read an integer. 1.0 is one too, since JSON does not distinguish them."""
     number = int(value) if isinstance(value, float) and value.is_integer() else value
     if not isinstance(number, int) or isinstance(number, bool) or not minimum <= number <= maximum:
@@ -84,8 +84,8 @@ def read_number(
     value: object,
     name: str,
     *,
-    minimum: float = -NUMBER_LIMIT,
-    maximum: float = NUMBER_LIMIT,
+    minimum: float = -MAX_JSON_INTEGER,
+    maximum: float = MAX_JSON_INTEGER,
     is_open: bool = False,
 ) -> float:
     """Read a finite number, such as a duration in seconds; ``is_open`` refuses the minimum."""
@@ -100,10 +100,12 @@ def read_number(
     return float(value)
 
 
-def read_text(value: object, name: str, *, minimum: int = 0, maximum: int = NUMBER_LIMIT) -> str:
+def read_text(
+    value: object, name: str, *, minimum: int = 0, maximum: int = MAX_JSON_INTEGER
+) -> str:
     """Read a string whose length is within the limits."""
     if not isinstance(value, str) or not minimum <= len(value) <= maximum:
-        limits = "" if maximum == NUMBER_LIMIT else f" of {minimum} to {maximum} characters"
+        limits = "" if maximum == MAX_JSON_INTEGER else f" of {minimum} to {maximum} characters"
         raise _must_be(name, f"a text{limits}", value)
     return value
 

@@ -11,7 +11,7 @@ NO_MASTER = "No master"
 NO_MASTER_TITLE = "The triad has no master"
 
 # A server searches the `debug.log` of an earlier release for these, to find its previous addresses.
-LOG_PARTNER = "Connected to"
+LOG_PEER_CONNECTED = "Connected to"
 LOG_MASTER = "CONNECTED, master is"
 LOG_LISTENING = "listens on"
 

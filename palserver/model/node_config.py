@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from palclient.licenses.options.reader import OptionsFile
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import PoolLine
 from palserver.model.roles import Role
-from palserver.model.timing import DEFAULT_INTERVAL_S
+from palserver.model.timing import DEFAULT_HEARTBEAT_INTERVAL_S
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,12 +32,12 @@ class NodeConfig:
     ttl_s: float
     heartbeat_s: float = 0.0
     primary_is_master: bool = True
-    heartbeat_interval_s: float = DEFAULT_INTERVAL_S
+    heartbeat_interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S
     wall_epoch_s: float = 0.0
-    ahead_s: float = 0.0
+    clock_ahead_s: float = 0.0
     software: str = ""
-    lines: Mapping[str, tuple[LicensedLine, ...]] = field(default_factory=dict)
-    with_unused_lines: frozenset[str] = frozenset()
+    lines: Mapping[str, tuple[PoolLine, ...]] = field(default_factory=dict)
+    features_with_unused_lines: frozenset[str] = frozenset()
     options: OptionsFile | None = None
 
     @property
@@ -46,10 +46,10 @@ class NodeConfig:
 
         It leaves out a jump of the clock that is in doubt, which would end loans too early.
         """
-        return self.wall_epoch_s - self.ahead_s
+        return self.wall_epoch_s - self.clock_ahead_s
 
     @property
-    def why_no_loans(self) -> str:
+    def borrowing_disabled_reason(self) -> str:
         """Why this server lends no seats, whatever the license says; empty if it does lend."""
         return ""
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-Use = tuple[str, bool]
+SeatRequirement = tuple[str, bool]
 """What a held seat needs of a license line: this version, and whether it needs BORROW."""
 
 
-class Occupancy:
+class SeatOccupancyIndex:
     """Which seat numbers of a pool are held, as one byte for each: searching 100,000 takes 1 us.
 
     It does not know the size of the pool, so a new license changes nothing here.
@@ -20,34 +20,34 @@ class Occupancy:
 
     def __init__(self) -> None:
         self.count = 0
-        self.by_use: dict[Use, int] = {}
+        self.count_by_requirement: dict[SeatRequirement, int] = {}
         self._held = bytearray()
 
-    def copy(self) -> Occupancy:
+    def copy(self) -> SeatOccupancyIndex:
         """Return an independent copy."""
-        made = Occupancy()
+        made = SeatOccupancyIndex()
         made.count = self.count
-        made.by_use = self.by_use.copy()
+        made.count_by_requirement = self.count_by_requirement.copy()
         made._held = self._held.copy()
         return made
 
-    def add(self, index: int, use: Use) -> None:
+    def add(self, index: int, use: SeatRequirement) -> None:
         """Note that a free seat is held now."""
         if index >= len(self._held):
             self._held += bytes(index + 1 - len(self._held))
         self._held[index] = 1
         self.count += 1
-        self.by_use[use] = self.by_use.get(use, 0) + 1
+        self.count_by_requirement[use] = self.count_by_requirement.get(use, 0) + 1
 
-    def remove(self, index: int, use: Use) -> None:
+    def remove(self, index: int, use: SeatRequirement) -> None:
         """Note that a held seat is free now."""
         self._held[index] = 0
         self.count -= 1
-        self.by_use[use] -= 1
-        if not self.by_use[use]:
-            del self.by_use[use]
+        self.count_by_requirement[use] -= 1
+        if not self.count_by_requirement[use]:
+            del self.count_by_requirement[use]
 
-    def free(self, among: range) -> Iterator[int]:
+    def free_indexes(self, among: range) -> Iterator[int]:
         """Yield the numbers of the free seats, lowest first."""
         yield from self._find(0, among.start, among.stop)
         yield from range(max(among.start, len(self._held)), among.stop)
@@ -56,7 +56,7 @@ class Occupancy:
         """Count the free seats."""
         return len(among) - self._held.count(1, among.start, among.stop)
 
-    def taken(self, start: int = 0) -> Iterator[int]:
+    def held_indexes(self, start: int = 0) -> Iterator[int]:
         """Yield the numbers of the held seats from ``start`` on."""
         return self._find(1, start, len(self._held))
 

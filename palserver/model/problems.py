@@ -12,7 +12,7 @@ from palserver.model.matched_text import NO_MASTER_TITLE, NO_QUORUM_TITLE
 
 
 @fast_dataclass
-class Outcome:
+class ApiResponse:
     """The status and the body of any reply, still without the members that every reply has."""
 
     status: int
@@ -20,7 +20,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
+class ProblemType:
     """One kind of refusal: its HTTP status, its FLEXnet error number, and its title."""
 
     status: int
@@ -28,8 +28,8 @@ class Problem:
     title: str
 
 
-PROBLEMS: Mapping[str, Problem] = {
-    name: Problem(status=status, code=code, title=title)
+PROBLEMS: Mapping[str, ProblemType] = {
+    name: ProblemType(status=status, code=code, title=title)
     for name, status, code, title in (
         ("not-master", 421, -23, "Another node is the master"),
         ("no-quorum", 503, -97, NO_QUORUM_TITLE),
@@ -59,7 +59,7 @@ PROBLEMS: Mapping[str, Problem] = {
 }
 
 
-def problem(name: str, detail: str = "", **members: object) -> Outcome:
+def problem_response(name: str, detail: str = "", **members: object) -> ApiResponse:
     """Return the reply for a key of ``PROBLEMS``, with a sentence about this occurrence.
 
     ``members`` are what helps the client: ``master``, ``retry_after_s``, ``in_use`` and so on.
@@ -73,16 +73,16 @@ def problem(name: str, detail: str = "", **members: object) -> Outcome:
     }
     if detail:
         body["detail"] = detail
-    return Outcome(status=row.status, body=body | members)
+    return ApiResponse(status=row.status, body=body | members)
 
 
-def utc_text(wall_s: float) -> str:
+def format_utc(wall_s: float) -> str:
     """Format seconds since 1970 as RFC 3339 in UTC, to the millisecond."""
     second, rest_us = divmod(round(wall_s * 1e6), 1_000_000)
-    return f"{utc_second_text(second)}.{rest_us // 1000:03}Z"
+    return f"{format_utc_seconds(second)}.{rest_us // 1000:03}Z"
 
 
 @lru_cache(maxsize=100)
-def utc_second_text(epoch_s: int) -> str:
+def format_utc_seconds(epoch_s: int) -> str:
     """Format whole seconds since 1970 as date and time in UTC, without the zone."""
     return datetime.fromtimestamp(epoch_s, tz=UTC).strftime("%Y-%m-%dT%H:%M:%S")

@@ -8,8 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from palserver.model.limits import NUMBER_LIMIT
-from palserver.model.seats import DeadId, Record, SeatRecord, Version, interned, new_grant
+from palserver.model.limits import MAX_JSON_INTEGER
+from palserver.model.seats import (
+    CheckoutTombstone,
+    Record,
+    RecordVersion,
+    SeatRecord,
+    interned,
+    new_grant,
+)
 
 _DEAD_TYPES = (str, int, int)
 _FREE_TYPES = (str, int, int, int, int)
@@ -24,7 +31,7 @@ def record_to_json(record: Record) -> list[object]:
     A table of 100,000 seats is read at a start. Arrays take half as long as objects.
     """
     term, op = record.version
-    if isinstance(record, DeadId):
+    if isinstance(record, CheckoutTombstone):
         return [record.id, term, op]
     seat: list[object] = [record.feature, record.index, term, op, record.seq]
     grant = record.grant
@@ -44,10 +51,10 @@ def record_from_json(value: object) -> Record:
     """
     if isinstance(value, list):
         types = tuple(map(type, value))
-        if types == _DEAD_TYPES and 0 <= value[1] | value[2] <= NUMBER_LIMIT:
-            return DeadId(id=value[0], version=Version(value[1], value[2]))
+        if types == _DEAD_TYPES and 0 <= value[1] | value[2] <= MAX_JSON_INTEGER:
+            return CheckoutTombstone(id=value[0], version=RecordVersion(value[1], value[2]))
         is_seat = types in _SEAT_TYPES
-        if is_seat and 0 <= value[1] | value[2] | value[3] | value[4] <= NUMBER_LIMIT:
+        if is_seat and 0 <= value[1] | value[2] | value[3] | value[4] <= MAX_JSON_INTEGER:
             return _seat(*value)
     raise ValueError(f"Not a record of the seat table: {value!r:.200}")
 
@@ -61,7 +68,7 @@ def records_to_json(records: Iterable[Record]) -> list[object]:
     values: list[object] = []
     last = None
     for record in records:
-        if isinstance(record, DeadId):
+        if isinstance(record, CheckoutTombstone):
             values.append(record_to_json(record))
             last = None
         else:
@@ -76,7 +83,7 @@ def records_from_json(values: Iterable[object]) -> tuple[Record, ...]:
     records: list[Record] = []
     last: Record | None = None
     for value in values:
-        if type(value) is int and isinstance(last, SeatRecord) and 0 <= value <= NUMBER_LIMIT:
+        if type(value) is int and isinstance(last, SeatRecord) and 0 <= value <= MAX_JSON_INTEGER:
             last = SeatRecord(
                 feature=last.feature,
                 index=value,
@@ -105,5 +112,9 @@ def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any)
             borrowed_until=until[0] if until else 0.0,
         )
     return SeatRecord(
-        feature=interned(feature), index=index, version=Version(term, op), seq=seq, grant=grant
+        feature=interned(feature),
+        index=index,
+        version=RecordVersion(term, op),
+        seq=seq,
+        grant=grant,
     )

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from palserver.model.fast_dataclass import fast_dataclass
 
-ADDRESS_MEMBER = "_address"
+ADDRESS_KEY = "_address"
 """The member under which the server adds the client's IP address to a holder."""
 
 
@@ -43,7 +43,7 @@ class Checkout:
     @property
     def client(self) -> Mapping[str, object]:
         """The holder with its address, as the rules of an options file see it."""
-        return {**self.holder, ADDRESS_MEMBER: self.address} if self.address else self.holder
+        return {**self.holder, ADDRESS_KEY: self.address} if self.address else self.holder
 
 
 @fast_dataclass

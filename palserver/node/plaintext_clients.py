@@ -8,17 +8,17 @@ from collections.abc import Hashable
 from palserver import clock
 from palserver.config.settings import Settings
 from palserver.model.alerts import Alert
-from palserver.model.problems import utc_text
+from palserver.model.problems import format_utc
 
-KIND = "plain"
+ALERT_KIND = "plain"
 
-ADDRESSES_LIMIT = 20_000
+MAX_LOGGED_ADDRESSES = 20_000
 """How many addresses the log names in one run."""
 
 log = logging.getLogger("palserver")
 
 
-class PlainClients:
+class PlaintextClientTracker:
     """Tracks the open connections without TLS that were used for seats.
 
     Each running program keeps one connection, so their number is the number of such clients.
@@ -30,14 +30,14 @@ class PlainClients:
         self._none_since_s = clock.wall_s()
 
     @property
-    def has_any(self) -> bool:
+    def has_connections(self) -> bool:
         """Whether a client without TLS is connected."""
         return bool(self._connections)
 
     def add(self, connection: Hashable, address: str) -> None:
         """Note a request. Its address goes into the log, since every client sees the warning."""
         self._connections.add(connection)
-        if address not in self._logged and len(self._logged) < ADDRESSES_LIMIT:
+        if address not in self._logged and len(self._logged) < MAX_LOGGED_ADDRESSES:
             self._logged.add(address)
             log.info("The client at %s uses no TLS.", address)
 
@@ -54,19 +54,19 @@ class PlainClients:
         if count := len(self._connections):
             found = _describe(count)
         elif is_master:
-            since = utc_text(self._none_since_s)[:16].replace("T", " ")
+            since = format_utc(self._none_since_s)[:16].replace("T", " ")
             found = f"This server has had no client without TLS since {since} UTC."
         else:
             found = "The master counts the clients without TLS."
         advice = "Remove the setting when all clients have TLS=yes."
-        return [Alert(kind=KIND, text=f"--allow-plain is set. {found} {advice}")]
+        return [Alert(kind=ALERT_KIND, text=f"--allow-plain is set. {found} {advice}")]
 
-    def foresee(self, now: Settings, restart: Settings, *, is_master: bool) -> list[Alert]:
+    def check_restart(self, now: Settings, restart: Settings, *, is_master: bool) -> list[Alert]:
         """Return a warning if a restart with other settings for TLS would lock clients out."""
         count = len(self._connections)
         if now.tls_cert and not restart.tls_cert:
             text = "After a restart, clients with TLS=yes cannot connect, and lose their seats."
-            return [Alert(kind=KIND, text=text)]
+            return [Alert(kind=ALERT_KIND, text=text)]
         if not _serves_plain(now) or _serves_plain(restart):
             return []
         if now.tls_cert and is_master and not count:
@@ -76,7 +76,7 @@ class PlainClients:
             *([_describe(count)] if count else []),
             "Have allow-plain set until all clients have TLS=yes.",
         ]
-        return [Alert(kind=KIND, text=" ".join(sentences))]
+        return [Alert(kind=ALERT_KIND, text=" ".join(sentences))]
 
 
 def _serves_plain(settings: Settings) -> bool:

@@ -23,38 +23,38 @@ from palclient.platforms.files import open_private
 from palclient.text.excerpt import escape_unprintable
 from palserver.state_dir.json_file import read_json
 
-NAME = "admin.json"
+ADMIN_FILE = "admin.json"
 HOST = "127.0.0.1"
-REQUEST_S = 5.0
-ANSWER_S = 60.0
+REQUEST_TIMEOUT_S = 5.0
+RESPONSE_TIMEOUT_S = 60.0
 
-Execute = Callable[[str, Mapping[str, Any]], Awaitable[Mapping[str, object]]]
+CommandHandler = Callable[[str, Mapping[str, Any]], Awaitable[Mapping[str, object]]]
 """Runs a command, given its name and its arguments, and returns the result."""
 
 
-class NotRunning(PalError):
+class ServerNotRunningError(PalError):
     """No server answers for this state folder."""
 
 
 @asynccontextmanager
-async def accept_commands(folder: Path, execute: Execute) -> AsyncIterator[None]:
+async def accept_commands(folder: Path, execute: CommandHandler) -> AsyncIterator[None]:
     """Pass the commands that come with the secret to ``execute``."""
     secret = secrets.token_hex(32)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, ValueError):
-            async with asyncio.timeout(REQUEST_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 given, _, request = (await reader.readline()).partition(b" ")
             if hmac.compare_digest(given, secret.encode()):
-                writer.write(json.dumps(await outcome_of(execute, request)).encode() + b"\n")
+                writer.write(json.dumps(await execute_request(execute, request)).encode() + b"\n")
 
     with closing(await asyncio.start_server(answer, HOST, 0)) as server:
-        _announce(folder / NAME, server.sockets[0].getsockname()[1], secret)
+        _announce(folder / ADMIN_FILE, server.sockets[0].getsockname()[1], secret)
         try:
             yield
         finally:
             with suppress(OSError):
-                (folder / NAME).unlink()
+                (folder / ADMIN_FILE).unlink()
 
 
 def _announce(path: Path, port: int, secret: str) -> None:
@@ -63,7 +63,7 @@ def _announce(path: Path, port: int, secret: str) -> None:
         json.dump({"port": port, "secret": secret, "takes_by": True}, file)
 
 
-async def outcome_of(execute: Execute, request: bytes) -> Mapping[str, object]:
+async def execute_request(execute: CommandHandler, request: bytes) -> Mapping[str, object]:
     """Run a command, and return its result or its refusal as JSON."""
     try:
         return {"result": await execute(*json.loads(request))}
@@ -75,10 +75,10 @@ async def outcome_of(execute: Execute, request: bytes) -> Mapping[str, object]:
 def send_command(folder: Path, command: str, **arguments: object) -> dict[str, Any]:
     """Return the result of a command. Blocks. Raises NotRunning, or the server's PalError."""
     try:
-        access = {**read_json(folder / NAME)}  # TypeError unless it is a JSON object
+        access = {**read_json(folder / ADMIN_FILE)}  # TypeError unless it is a JSON object
         if access.get("takes_by"):  # a running server of 0.2.0 would refuse it
             arguments["by"] = _administrator()
-        with socket.create_connection((HOST, access["port"]), ANSWER_S) as connection:
+        with socket.create_connection((HOST, access["port"]), RESPONSE_TIMEOUT_S) as connection:
             connection.sendall(f"{access['secret']} {json.dumps([command, arguments])}\n".encode())
             with connection.makefile("rb") as replies:
                 outcome = json.loads(replies.readline())
@@ -89,13 +89,15 @@ def send_command(folder: Path, command: str, **arguments: object) -> dict[str, A
         ) from error
     except TimeoutError as error:
         advice = "It may still carry the command out; see its log."
-        raise NotRunning(f"The server did not answer in {ANSWER_S:g} s.", advice=advice) from error
+        raise ServerNotRunningError(
+            f"The server did not answer in {RESPONSE_TIMEOUT_S:g} s.", advice=advice
+        ) from error
     except (OSError, ValueError, LookupError, TypeError) as error:
-        raise NotRunning(
+        raise ServerNotRunningError(
             f"No palserver is running with the state folder {folder}.",
             advice="Start it, or name the folder that it uses: --state-dir DIR",
         ) from error
-    return result_of(outcome)
+    return unwrap_response(outcome)
 
 
 def _administrator() -> dict[str, str]:
@@ -110,8 +112,8 @@ def _administrator() -> dict[str, str]:
     }
 
 
-def result_of(outcome: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the result in what `outcome_of` gave, or raise its PalError."""
+def unwrap_response(outcome: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result in what `execute_request` gave, or raise its PalError."""
     if "error" in outcome:
         kind = ConfigError if outcome["is_config"] else PalError
         raise kind(outcome["error"], advice=outcome["advice"])

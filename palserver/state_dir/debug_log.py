@@ -16,23 +16,23 @@ from palclient.errors import PalError
 from palclient.platforms.files import open_private
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
-from palserver.state_dir.error_suppressor import RecordGuard
-from palserver.state_dir.stderr_writer import StandardError
+from palserver.state_dir.error_suppressor import ErrorSuppressor
+from palserver.state_dir.stderr_writer import StderrWriter
 
-LIMIT_BYTES = 10 * 1024 * 1024
-OLD_FILES = 9
-LINE_LIMIT = 2_000
+MAX_FILE_BYTES = 10 * 1024 * 1024
+BACKUP_COUNT = 9
+MAX_LINE_LENGTH = 2_000
 
 
 class DebugLog(RotatingFileHandler):
     """Writes ``debug.log`` and rotates it. A failed write never stops the server."""
 
     def __init__(self, folder: Path, vendor: str) -> None:
-        super().__init__(folder / "debug.log", maxBytes=LIMIT_BYTES, backupCount=OLD_FILES)
+        super().__init__(folder / "debug.log", maxBytes=MAX_FILE_BYTES, backupCount=BACKUP_COUNT)
         self._vendor = vendor
-        self._stderr = StandardError(sys.stderr)
+        self._stderr = StderrWriter(sys.stderr)
         self._hour: tuple[int, ...] = ()
-        self._guard = RecordGuard("the log")
+        self._guard = ErrorSuppressor("the log")
 
     @contextmanager
     def installed(self) -> Iterator[DebugLog]:
@@ -58,7 +58,7 @@ class DebugLog(RotatingFileHandler):
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
         with self._guard:
             lines = hide_secrets(self.format(record)).split("\n")
-            self.write([level + escape_unprintable(line, limit=LINE_LIMIT) for line in lines])
+            self.write([level + escape_unprintable(line, limit=MAX_LINE_LENGTH) for line in lines])
 
     def write(self, lines: Iterable[str]) -> None:
         """Write printable lines in one piece. The date is in a TIMESTAMP line of each hour."""
@@ -99,9 +99,9 @@ class DebugLog(RotatingFileHandler):
     def _rotate(self) -> None:
         # Windows cannot rename a file that a viewer has open, and each try drops the oldest log. So
         # if this one fails, the next comes only after another LIMIT_BYTES.
-        self.maxBytes += LIMIT_BYTES
+        self.maxBytes += MAX_FILE_BYTES
         self.doRollover()
-        self.maxBytes = LIMIT_BYTES
+        self.maxBytes = MAX_FILE_BYTES
         self._hour = ()
 
     def _open(self) -> TextIOWrapper:

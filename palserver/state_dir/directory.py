@@ -16,7 +16,7 @@ from palclient.platforms.ownership import explain_unwritable, get_current_accoun
 from palserver.model.alerts import Alert
 from palserver.state_dir import admin_channel
 
-SERVICE_FOLDER = (
+SERVICE_STATE_DIR = (
     Path(os.environ.get("PROGRAMDATA", r"C:\ProgramData"), "palserver", "palserver")
     if os.name == "nt"
     else Path("/var/lib/palserver")
@@ -29,18 +29,18 @@ _OTHER_FOLDER = "The folder of --state-dir must be on a local disk, and belong t
 def default_state_dir() -> Path:
     """Return this user's state folder, or that of the service if only this exists."""
     own = find_state_directory("palserver")
-    return SERVICE_FOLDER if not own.exists() and os.access(SERVICE_FOLDER, os.R_OK) else own
+    return SERVICE_STATE_DIR if not own.exists() and os.access(SERVICE_STATE_DIR, os.R_OK) else own
 
 
-def used_state_dir() -> Path:
+def last_used_state_dir() -> Path:
     """Return this user's folder or that of the service: where a server runs, or last ran."""
 
     def use(folder: Path) -> tuple[bool, float]:
         # A start and a stop both change the folder's time.
-        return (folder / admin_channel.NAME).exists(), folder.stat().st_mtime
+        return (folder / admin_channel.ADMIN_FILE).exists(), folder.stat().st_mtime
 
     own = default_state_dir()
-    readable = [each for each in (own, SERVICE_FOLDER) if os.access(each, os.R_OK | os.X_OK)]
+    readable = [each for each in (own, SERVICE_STATE_DIR) if os.access(each, os.R_OK | os.X_OK)]
     return max(readable, key=use, default=own)
 
 
@@ -53,7 +53,7 @@ def is_unused(folder: Path) -> bool:
     return False
 
 
-def try_folder(folder: Path) -> list[Alert]:
+def check_state_dir_writable(folder: Path) -> list[Alert]:
     """Warn if this account could not start a server with this folder. Leaves nothing behind."""
     try:
         _try_folder(folder)
@@ -77,7 +77,7 @@ def _try_folder(folder: Path) -> None:
         else:
             break
     if path == folder and not is_unused(folder):
-        # A trial would change the folder's time, by which `used_state_dir` chooses.
+        # A trial would change the folder's time, by which `last_used_state_dir` chooses.
         (folder / "lock").open("ab").close()
     else:
         # Only a trial is reliable: os.access knows no access lists, and lets root write anywhere.
@@ -86,23 +86,23 @@ def _try_folder(folder: Path) -> None:
         trial.rmdir()
 
 
-def make_own_folder(folder: Path) -> None:
+def create_state_dir(folder: Path) -> None:
     """Create a missing folder as private. Raises OSError, or ConfigError for a foreign one."""
     if sys.platform == "win32":
-        from palserver.state_dir.windows_owner import take_over
+        from palserver.state_dir.windows_owner import secure_ownership
 
-        take_over(folder, SERVICE_FOLDER.parent)
+        secure_ownership(folder, SERVICE_STATE_DIR.parent)
     make_private_directory(folder)
 
 
 @contextmanager
-def claim_folder(folder: Path) -> Iterator[None]:
+def lock_state_dir(folder: Path) -> Iterator[None]:
     """Create the folder if it is missing, and keep other servers out. Raises ConfigError.
 
     Two servers with one folder would overwrite each other's seats.
     """
     try:
-        make_own_folder(folder)
+        create_state_dir(folder)
         # A folder that has other uses keeps its permissions. Each file of the server is private.
         if not any(folder.iterdir()) and os.access(folder, os.W_OK):
             make_private(folder)

@@ -7,13 +7,13 @@ import logging
 from palserver import clock
 from palserver.model.timing import HOUR_S, LONG_AGO
 
-ALERT_S = 600.0
+ALERT_DURATION_S = 600.0
 """How long a failure stays in the status, so that monitoring sees it."""
 
 log = logging.getLogger("palserver")
 
 
-class RecordGuard:
+class ErrorSuppressor:
     """A reusable context manager that turns any exception into a warning, at most one an hour.
 
     The work in the block is dropped. Expected errors, such as a full disk, are retried inside it.
@@ -25,9 +25,9 @@ class RecordGuard:
         self._warned_at = LONG_AGO
 
     @property
-    def has_failed(self) -> bool:
-        """Whether a block has failed within the last `ALERT_S`."""
-        return clock.elapsed_s() < self._failed_at + ALERT_S
+    def has_failed_recently(self) -> bool:
+        """Whether a block has failed within the last `ALERT_DURATION_S`."""
+        return clock.elapsed_s() < self._failed_at + ALERT_DURATION_S
 
     def __enter__(self) -> None:
         pass

@@ -15,14 +15,14 @@ from palclient.file_in_use import rename_with_retries
 from palclient.platforms.files import open_private
 from palclient.text.source import read_limited
 
-SIZE_LIMIT_BYTES = 4 << 20
+MAX_FILE_BYTES = 4 << 20
 
 
 def read_json(path: Path) -> Any:
     """Return the content of a file. Blocks. Raises OSError, and ValueError for any damage."""
     with path.open("rb") as file:
-        content, _ = read_limited(file, SIZE_LIMIT_BYTES)
-    if len(content) > SIZE_LIMIT_BYTES:
+        content, _ = read_limited(file, MAX_FILE_BYTES)
+    if len(content) > MAX_FILE_BYTES:
         raise ValueError("it is too large")
     try:
         return json.loads(content)
@@ -30,7 +30,7 @@ def read_json(path: Path) -> Any:
         raise ValueError("it is nested too deeply") from None
 
 
-def write_json(path: Path, members: Mapping[str, object], *, flushes: bool = True) -> None:
+def write_json(path: Path, members: Mapping[str, object], *, flush: bool = True) -> None:
     """Replace a file in one step with one that only its owner can read. Blocks.
 
     Unless it ``flushes``, a power cut can leave the file empty. Raises OSError, and the old file
@@ -40,7 +40,7 @@ def write_json(path: Path, members: Mapping[str, object], *, flushes: bool = Tru
     try:
         with open(new, "x", encoding="ascii", opener=open_private) as file:
             json.dump(members, file)
-            if flushes:
+            if flush:
                 file.flush()
                 os.fsync(file.fileno())
             if sys.platform != "win32" and os.geteuid() == 0:

@@ -15,16 +15,16 @@ from typing import Any
 from palclient.errors import ConfigError
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "password.json"
+PASSWORD_FILE = "password.json"
 FORMAT_VERSION = 1
 
-SHORTEST = 8
-LONGEST = 256
-MEMORY_LIMIT_BYTES = 256 * 1024 * 1024
+MIN_PASSWORD_LENGTH = 8
+MAX_PASSWORD_LENGTH = 256
+MAX_SCRYPT_MEMORY_BYTES = 256 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Password:
+class PasswordHash:
     """The console's password as a salted scrypt hash in hexadecimal digits; empty if none is set.
 
     Attributes:
@@ -44,55 +44,57 @@ class Password:
         """Whether this is the password. Blocks, but lets other threads run."""
         return bool(self.hash) and hmac.compare_digest(self._hash_of(text), self.hash)
 
-    def changed(self, text: str | None, now_s: float) -> Password:
+    def with_new_password(self, text: str | None, now_s: float) -> PasswordHash:
         """Return the successor of this password; None stands for none. Blocks."""
-        new = Password(serial=max(self.serial + 1, round(now_s * 1000)), salt=secrets.token_hex(16))
-        return new if text is None else replace(new, hash=Password._hash_of(new, text))
+        new = PasswordHash(
+            serial=max(self.serial + 1, round(now_s * 1000)), salt=secrets.token_hex(16)
+        )
+        return new if text is None else replace(new, hash=PasswordHash._hash_of(new, text))
 
     def _hash_of(self, text: str) -> str:
         # A terminal and a browser may compose an accented letter in different ways.
         # The "echo" of Windows adds a blank.
         content = unicodedata.normalize("NFKC", text).strip().encode()
         salt = bytes.fromhex(self.salt)
-        cost = {"n": self.n, "r": self.r, "p": self.p, "maxmem": MEMORY_LIMIT_BYTES}
+        cost = {"n": self.n, "r": self.r, "p": self.p, "maxmem": MAX_SCRYPT_MEMORY_BYTES}
         return hashlib.scrypt(content, salt=salt, dklen=32, **cost).hex()
 
 
-def decode_password(members: Mapping[str, Any]) -> Password:
+def decode_password(members: Mapping[str, Any]) -> PasswordHash:
     """Read the stored members. Raises ValueError, LookupError and TypeError."""
     if members["version"] > FORMAT_VERSION:
         raise ValueError("a newer palserver has written it")
-    known = {name: type(usual)(members[name]) for name, usual in asdict(Password()).items()}
+    known = {name: type(usual)(members[name]) for name, usual in asdict(PasswordHash()).items()}
     bytes.fromhex(known["salt"] + known["hash"])
-    return Password(**known)
+    return PasswordHash(**known)
 
 
-def read_password(folder: Path) -> Password:
+def read_password(folder: Path) -> PasswordHash:
     """Return the password of a state folder. Raises ConfigError, whose message names no path."""
     try:
-        return decode_password(read_json(folder / NAME))
+        return decode_password(read_json(folder / PASSWORD_FILE))
     except FileNotFoundError:
-        return Password()
+        return PasswordHash()
     except (OSError, ValueError, LookupError, TypeError, OverflowError) as error:
         raise ConfigError(
-            f"Cannot read {NAME}: {getattr(error, 'strerror', error)}.",
+            f"Cannot read {PASSWORD_FILE}: {getattr(error, 'strerror', error)}.",
             advice="Run `palserver password` on the server to set the password again.",
         ) from error
 
 
-def last_password(folder: Path) -> Password:
+def read_password_or_default(folder: Path) -> PasswordHash:
     """Return the password to replace. A damaged one counts as none."""
     with suppress(ConfigError):
         return read_password(folder)
-    return Password()
+    return PasswordHash()
 
 
-def write_password(folder: Path, password: Password) -> None:
+def write_password(folder: Path, password: PasswordHash) -> None:
     """Replace the file in one step. Blocks. Raises ConfigError."""
     try:
-        write_json(folder / NAME, asdict(password))
+        write_json(folder / PASSWORD_FILE, asdict(password))
     except OSError as error:
         raise ConfigError(
-            f"Cannot write {folder / NAME}: {error.strerror}.",
+            f"Cannot write {folder / PASSWORD_FILE}: {error.strerror}.",
             advice="Free space on its disk, and run this as the user of the server.",
         ) from error

@@ -12,14 +12,14 @@ import threading
 from contextlib import suppress
 from typing import TextIO
 
-LIMIT_CHARACTERS = 1024 * 1024
+MAX_BUFFERED_CHARS = 1024 * 1024
 """Kept for a reader that is behind. Further lines are only counted."""
 
-WRITE_S = 0.02
-CLOSING_S = 1.0
+WRITE_TIMEOUT_S = 0.02
+CLOSE_TIMEOUT_S = 1.0
 
 
-class StandardError:
+class StderrWriter:
     """Writes the log to ``stream``, through a thread if that stream can block.
 
     ``stream`` is None in a Windows service, which has no standard error.
@@ -29,7 +29,7 @@ class StandardError:
         self._stream = stream
         self._changed = threading.Condition()
         self._waiting: list[str] = []
-        self._characters = 0  # waiting, or being written
+        self._buffered_chars = 0  # waiting, or being written
         self._left_out = 0
         self._is_closed = False
         self._thread: threading.Thread | None = None
@@ -38,29 +38,29 @@ class StandardError:
             self._thread.start()
 
     def write(self, text: str) -> None:
-        """Write whole lines. Waits ``WRITE_S`` at most, and not for a reader that is behind."""
+        """Write whole lines. Waits ``WRITE_TIMEOUT_S`` at most, and not for a reader that is behind."""
         if self._thread is None:
             _write(self._stream, text)
             return
         with self._changed:
-            is_behind = self._characters > 0
-            if self._left_out or self._characters >= LIMIT_CHARACTERS:
+            is_behind = self._buffered_chars > 0
+            if self._left_out or self._buffered_chars >= MAX_BUFFERED_CHARS:
                 self._left_out += text.count("\n")
             else:
                 self._waiting.append(text)
-                self._characters += len(text)
+                self._buffered_chars += len(text)
             self._changed.notify_all()
             if not is_behind:
                 # So an event is usually out before its answer, and a kill loses none.
-                self._changed.wait_for(lambda: not self._characters, WRITE_S)
+                self._changed.wait_for(lambda: not self._buffered_chars, WRITE_TIMEOUT_S)
 
     def close(self) -> None:
-        """Give the reader ``CLOSING_S`` for the rest."""
+        """Give the reader ``CLOSE_TIMEOUT_S`` for the rest."""
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
         if self._thread is not None:
-            self._thread.join(CLOSING_S)
+            self._thread.join(CLOSE_TIMEOUT_S)
 
     def _copy(self, stream: TextIO) -> None:
         # A buffer of its own: Python aborts at its exit if a thread holds that of ``sys.stderr``.
@@ -81,14 +81,14 @@ class StandardError:
     def _take(self) -> str:
         """Wait for the next text; it is empty at the end."""
         with self._changed:
-            self._characters = sum(map(len, self._waiting))
+            self._buffered_chars = sum(map(len, self._waiting))
             self._changed.notify_all()
             self._changed.wait_for(lambda: self._waiting or self._left_out or self._is_closed)
             text = "".join(self._waiting)
             if self._left_out:
                 text += f"WARNING: {self._left_out} lines are left out here; debug.log has them.\n"
             self._waiting = []
-            self._characters = len(text)
+            self._buffered_chars = len(text)
             self._left_out = 0
             return text
 

@@ -18,10 +18,10 @@ assert sys.platform == "win32"
 from palclient.platforms.windows import access_lists  # noqa: E402 - mypy stops above elsewhere
 
 SERVICE_ACCOUNTS = ("S-1-5-19", "S-1-5-20")
-TRUSTED = ("S-1-5-18", access_lists.ADMINISTRATORS_SID, *SERVICE_ACCOUNTS)
+TRUSTED_OWNERS = ("S-1-5-18", access_lists.ADMINISTRATORS_SID, *SERVICE_ACCOUNTS)
 
 
-def take_over(folder: Path, services_folder: Path) -> None:
+def secure_ownership(folder: Path, services_folder: Path) -> None:
     """Leave no other user the owner of a state folder that exists. Raises ConfigError or OSError.
 
     Below ``services_folder``, what another user has put there is refused, since it may be forged.
@@ -61,4 +61,9 @@ def _take(path: Path, *, is_ours: bool) -> None:
 
 def _is_foreign(path: Path) -> bool:
     owner = access_lists.read_owner_sid(str(path))
-    return owner not in {None, access_lists.EVERYONE_SID, access_lists.read_user_sid(), *TRUSTED}
+    return owner not in {
+        None,
+        access_lists.EVERYONE_SID,
+        access_lists.read_user_sid(),
+        *TRUSTED_OWNERS,
+    }

@@ -9,7 +9,7 @@ from typing import Protocol
 from palclient.errors import PalError
 from palserver.model.alerts import Alert
 from palserver.model.roles import Role
-from palserver.model.seats import Record, Table
+from palserver.model.seats import Record, SeatTable
 
 
 class StoreError(PalError):
@@ -17,7 +17,7 @@ class StoreError(PalError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Term:
+class MasterTerm:
     """A period in which this server is master, with the seats that it starts from.
 
     Attributes:
@@ -27,12 +27,12 @@ class Term:
     """
 
     number: int
-    table: Table
+    table: SeatTable
     is_read_only: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class ClusterView:
     """What a store knows of its cluster now, for the status reply.
 
     Attributes:
@@ -57,18 +57,18 @@ class View:
     master: Role | None
     quorum: bool = True
     cause: str = ""
-    hears: tuple[Role, ...] = ()
+    reachable_peers: tuple[Role, ...] = ()
     failover_s: float = 0.0
     heartbeat_interval_s: float = 0.0
     alerts: tuple[Alert, ...] = ()
     advice: tuple[str, ...] = ()
-    has_other_keys: bool = False
-    gives_way_to: tuple[str, ...] = ()
-    lone_term: int = 0
+    has_access_key_mismatch: bool = False
+    yields_to: tuple[str, ...] = ()
+    standalone_term: int = 0
     is_ready: bool = True
 
 
-class Store(Protocol):
+class SeatStore(Protocol):
     """Tells a server when it is master, and stores the seat records that it writes then.
 
     It is used on one event loop.
@@ -79,7 +79,7 @@ class Store(Protocol):
 
     on_change: Callable[[], None]
 
-    async def lead(self, features: Mapping[str, int]) -> Term:
+    async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """End the last term, if any, and wait until this server is master. May be cancelled.
 
         ``features`` has the seats of each pool. A PalError ends the server.
@@ -97,7 +97,7 @@ class Store(Protocol):
         It is asked before each decision and each answer, and does not block.
         """
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         """Return what is known of the cluster. Asked for each answer; does not block."""
 
     async def close(self) -> None:

@@ -9,12 +9,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from palserver.model.seats import Record
-from palserver.store.base import StoreError, Term, View
-from palserver.store.seat_file import SeatFile
+from palserver.store.base import ClusterView, MasterTerm, StoreError
+from palserver.store.seat_file import SeatDatabase
 from palserver.store.sqlite import SqliteStore
 
 
-class DeferredStore:
+class LazySqliteStore:
     """A `SqliteStore` that is opened only when the server begins to serve.
 
     Until then the state folder stays as it was. So a member of a triad that was started with a
@@ -27,24 +27,26 @@ class DeferredStore:
 
     def __init__(self, folder: Path, cluster: str, before_opening: Callable[[Path], None]) -> None:
         self.on_change: Callable[[], None] = lambda: None
-        self.seen_term: Callable[[], int] = lambda: 0
-        self._folder = folder
+        self.get_highest_seen_term: Callable[[], int] = lambda: 0
+        self._state_dir = folder
         self._before_opening = before_opening
         self._store: SqliteStore | None = None
-        self._closed = View(cluster=cluster or secrets.token_hex(16), term=0, master=None)
+        self._closed_view = ClusterView(
+            cluster=cluster or secrets.token_hex(16), term=0, master=None
+        )
 
-    async def lead(self, features: Mapping[str, int]) -> Term:
+    async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """See `Store`."""
-        term = self.seen_term()
+        term = self.get_highest_seen_term()
         if self._store is None or self._store.view().term <= term:
             await self.close()
-            self._before_opening(self._folder)
+            self._before_opening(self._state_dir)
             if term:
-                with closing(SeatFile(self._folder)) as file, suppress(sqlite3.Error):
-                    file.adopt(file.cluster, term)
-            self._store = SqliteStore(self._folder)
+                with closing(SeatDatabase(self._state_dir)) as file, suppress(sqlite3.Error):
+                    file.adopt_cluster(file.cluster, term)
+            self._store = SqliteStore(self._state_dir)
             self._store.on_change = self.on_change
-        return await self._store.lead(features)
+        return await self._store.become_master(features)
 
     async def write(self, records: Sequence[Record]) -> None:
         """See `Store`."""
@@ -56,9 +58,9 @@ class DeferredStore:
         """See `Store`."""
         return self._store is not None and self._store.is_master()
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         """See `Store`."""
-        return self._store.view() if self._store else self._closed
+        return self._store.view() if self._store else self._closed_view
 
     async def close(self) -> None:
         """See `Store`."""

@@ -16,13 +16,13 @@ from pathlib import Path
 from palserver import clock
 from palserver.model.alerts import Alert
 from palserver.model.roles import Role
-from palserver.model.seats import Record, Table
-from palserver.store.base import StoreError, Term, View
-from palserver.store.seat_file import SeatFile
+from palserver.model.seats import Record, SeatTable
+from palserver.store.base import ClusterView, MasterTerm, StoreError
+from palserver.store.seat_file import SeatDatabase
 
-RETRY_S = 1.0
+RETRY_INTERVAL_S = 1.0
 
-UNWRITABLE = Alert(
+DISK_WRITE_ALERT = Alert(
     kind="store",
     text="The server cannot write to its disk, so it only renews held seats. Free space there.",
 )
@@ -35,27 +35,31 @@ class SqliteStore:
 
     def __init__(self, folder: Path) -> None:
         self.on_change: Callable[[], None] = lambda: None
-        self._file = SeatFile(folder)
-        self._view = View(cluster=self._file.cluster, term=self._file.term, master=Role.PRIMARY)
+        self._file = SeatDatabase(folder)
+        self._view = ClusterView(
+            cluster=self._file.cluster, term=self._file.term, master=Role.PRIMARY
+        )
         self._is_master = False
-        self._retry: asyncio.TimerHandle | None = None
+        self._retry_timer: asyncio.TimerHandle | None = None
 
-    async def lead(self, features: Mapping[str, int]) -> Term:
+    async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """See `Store`."""
-        if self._is_master and self._retry is None:
+        if self._is_master and self._retry_timer is None:
             # The server has ended its last term itself. A term numbers its writes from 1, so the
             # same term again would take the stored seats for writes that are still under way.
             self._begin_term()
-        table = Table(features, self._file.records(), now=clock.elapsed_s())
+        table = SeatTable(features, self._file.records(), now=clock.elapsed_s())
         self._is_master = True
-        return Term(number=self._view.term, table=table, is_read_only=self._retry is not None)
+        return MasterTerm(
+            number=self._view.term, table=table, is_read_only=self._retry_timer is not None
+        )
 
     async def write(self, records: Sequence[Record]) -> None:
         """See `Store`."""
         try:
             self._file.write(records)
         except sqlite3.Error as error:
-            self._view = replace(self._view, alerts=(UNWRITABLE,))
+            self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
             self._retry_later()
             raise StoreError(
                 f"Cannot write {self._file.path}: {error}.",
@@ -66,18 +70,20 @@ class SqliteStore:
         """See `Store`."""
         return self._is_master
 
-    def view(self) -> View:
+    def view(self) -> ClusterView:
         """See `Store`."""
         return self._view
 
     async def close(self) -> None:
         """See `Store`."""
-        if self._retry is not None:
-            self._retry.cancel()
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
         self._file.close()
 
     def _retry_later(self) -> None:
-        self._retry = asyncio.get_running_loop().call_later(RETRY_S, self._try_new_term)
+        self._retry_timer = asyncio.get_running_loop().call_later(
+            RETRY_INTERVAL_S, self._try_new_term
+        )
 
     def _try_new_term(self) -> None:
         """Test the disk by storing a new term. If that works, end the read-only one."""
@@ -91,9 +97,9 @@ class SqliteStore:
         try:
             self._file.begin_term()
         except sqlite3.Error:
-            self._view = replace(self._view, alerts=(UNWRITABLE,))
+            self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
             self._retry_later()
             return False
         self._view = replace(self._view, term=self._file.term, alerts=())
-        self._retry = None
+        self._retry_timer = None
         return True

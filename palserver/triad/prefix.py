@@ -17,23 +17,23 @@ from typing import NamedTuple
 
 from palserver import clock
 from palserver.state_dir.json_file import read_json, write_json
-from palserver.triad.election.roster import Presence, Roster
-from palserver.triad.election.session import SERVERS
-from palserver.triad.etcd.client import PERMISSION_DENIED, Etcd, EtcdError
-from palserver.triad.replication.lineage import LAST_WRITE, META
-from palserver.triad.replication.replica import lineage_of
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
+from palserver.triad.election.session import SERVERS_PREFIX
+from palserver.triad.etcd.client import PERMISSION_DENIED, EtcdClient, EtcdError
+from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY
+from palserver.triad.replication.replica import parse_lineage
 
-ROOT = "/palserver/"
-MEMORY = "prefix.json"
-VERSION = 1
-FOLDERS_LIMIT = 100
-LOOK_S = 5.0
+ROOT_PREFIX = "/palserver/"
+PREFIX_FILE = "prefix.json"
+FORMAT_VERSION = 1
+MAX_PREFIXES = 100
+SEARCH_INTERVAL_S = 5.0
 """How often a server searches etcd's key prefixes again while it has met no other server."""
 
 log = logging.getLogger("palserver")
 
 
-class Evidence(NamedTuple):
+class PrefixMatchScore(NamedTuple):
     """The signs that the data under one key prefix in etcd belongs to this server's triad.
 
     The fields are in order of importance, so the prefix with the greatest tuple is chosen.
@@ -48,12 +48,12 @@ class Evidence(NamedTuple):
     """
 
     peers: int = 0
-    has_own_table: bool = False
+    has_same_cluster_id: bool = False
     has_table: bool = False
     term: int = 0
 
 
-class PrefixFinder:
+class KeyPrefixFinder:
     """Finds the key prefix, such as ``/palserver/acme/``, under which a triad has its data in etcd.
 
     The prefix is saved in the file ``prefix.json``. If an earlier run has saved a prefix, the
@@ -68,21 +68,21 @@ class PrefixFinder:
     """
 
     def __init__(
-        self, etcd: Etcd, folder: Path, vendors: Collection[str], servers: Collection[str]
+        self, etcd: EtcdClient, state_dir: Path, vendors: Collection[str], servers: Collection[str]
     ) -> None:
         self._etcd = etcd
-        self._path = folder / MEMORY
-        self._by_vendor = [f"{ROOT}{vendor}/" for vendor in vendors]
-        self._look_at = clock.elapsed_s() + LOOK_S
-        self._has_met = False
-        self._stored: object = None
+        self._path = state_dir / PREFIX_FILE
+        self._vendor_prefixes = [f"{ROOT_PREFIX}{vendor}/" for vendor in vendors]
+        self._next_search_at = clock.elapsed_s() + SEARCH_INTERVAL_S
+        self._has_seen_peer = False
+        self._saved: object = None
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._stored = stored = read_json(self._path)
+            self._saved = stored = read_json(self._path)
             # A state folder may have been copied to the machines of another triad.
-            if str(stored["prefix"]).startswith(ROOT) and {*stored["servers"]} & {*servers}:
+            if str(stored["prefix"]).startswith(ROOT_PREFIX) and {*stored["servers"]} & {*servers}:
                 etcd.prefix = stored["prefix"]
 
-    async def find(self, own: Presence, cluster: str) -> str:
+    async def find(self, local: PublishedServerInfo, cluster_id: str) -> str:
         """Return the key prefix in etcd that this server should use now.
 
         A server that is alone may have chosen another prefix than its two partners, which started
@@ -93,86 +93,101 @@ class PrefixFinder:
         search recognizes the triad's data by them.
         """
         prefix = self._etcd.prefix
-        if prefix is not None and (self._has_met or clock.elapsed_s() < self._look_at):
+        if prefix is not None and (self._has_seen_peer or clock.elapsed_s() < self._next_search_at):
             return prefix
-        folders = dict.fromkeys([*self._by_vendor, *await self._list_folders()])
-        found = {each: await self._weigh(each, own, cluster) for each in folders}
+        folders = dict.fromkeys([*self._vendor_prefixes, *await self._list_prefixes()])
+        found = {each: await self._score_prefix(each, local, cluster_id) for each in folders}
         best = max(found, key=found.__getitem__)
-        if prefix is None and best not in self._by_vendor and not found[best].has_own_table:
+        if (
+            prefix is None
+            and best not in self._vendor_prefixes
+            and not found[best].has_same_cluster_id
+        ):
             # Servers that were killed a moment ago still seem to run; see `_is_running`.
-            await asyncio.sleep(LOOK_S)
-            found = {each: await self._weigh(each, own, cluster) for each in folders}
+            await asyncio.sleep(SEARCH_INTERVAL_S)
+            found = {each: await self._score_prefix(each, local, cluster_id) for each in folders}
             best = max(found, key=found.__getitem__)
-        self._look_at = clock.elapsed_s() + LOOK_S
+        self._next_search_at = clock.elapsed_s() + SEARCH_INTERVAL_S
         # Two lone servers that went to each other's folder would never meet.
         if prefix is not None and found[best].peers < 2:
             return prefix
-        if best != self._by_vendor[0]:
+        if best != self._vendor_prefixes[0]:
             log.info("This triad has its keys in etcd below %s.", best)
         return best
 
-    async def note(self, roster: Roster) -> None:
+    async def save_if_confirmed(self, roster: ClusterState) -> None:
         """Save the etcd key prefix in ``prefix.json``, once a second server is seen to use it."""
         if not roster.peers or roster.has_foreign_table:
             return
-        self._has_met = True
-        members = {"version": VERSION, "prefix": self._etcd.prefix, "servers": roster.own.servers}
-        if members != self._stored:
-            self._stored = members
+        self._has_seen_peer = True
+        members = {
+            "version": FORMAT_VERSION,
+            "prefix": self._etcd.prefix,
+            "servers": roster.local.servers,
+        }
+        if members != self._saved:
+            self._saved = members
             with suppress(OSError):  # the next start then looks in etcd
                 await asyncio.to_thread(write_json, self._path, members)
 
-    async def _list_folders(self) -> list[str]:
+    async def _list_prefixes(self) -> list[str]:
         """Return each triad's key prefix that is in use in etcd, such as ``/palserver/acme/``."""
         # Only one etcd key is read under each prefix, since a triad may have many thousands.
-        root = self._etcd.below(ROOT)
+        root = self._etcd.with_prefix(ROOT_PREFIX)
         folders = list[str]()
-        request = root.keys("") | {"limit": 1, "keys_only": True}
+        request = root.key_range("") | {"limit": 1, "keys_only": True}
         try:
-            while len(folders) < FOLDERS_LIMIT:
-                if not (keys := root.entries(await root.call("kv/range", request))):
+            while len(folders) < MAX_PREFIXES:
+                if not (keys := root.parse_entries(await root.call("kv/range", request))):
                     break
                 name = next(iter(keys)).partition("/")[0]
-                folders.append(f"{ROOT}{name}/")
-                request["key"] = root.keys(f"{name}/")["range_end"]
+                folders.append(f"{ROOT_PREFIX}{name}/")
+                request["key"] = root.key_range(f"{name}/")["range_end"]
         except EtcdError as error:
             if error.code != PERMISSION_DENIED:  # a user of etcd may see only its own folder
                 raise
         return folders
 
-    async def _weigh(self, folder: str, own: Presence, cluster: str) -> Evidence:
+    async def _score_prefix(
+        self, folder: str, own: PublishedServerInfo, cluster: str
+    ) -> PrefixMatchScore:
         """Return the signs that the etcd keys with the prefix ``folder`` belong to this triad.
 
         ``own`` describes this server, and ``cluster`` is the cluster id of its local copy.
         """
-        etcd = self._etcd.below(folder)
+        etcd = self._etcd.with_prefix(folder)
         try:
-            entries = etcd.entries(await etcd.read(*map(etcd.keys, (SERVERS, LAST_WRITE, META))))
-            lineage = lineage_of(entries)
+            entries = etcd.parse_entries(
+                await etcd.read(*map(etcd.key_range, (SERVERS_PREFIX, LAST_WRITE_KEY, META_KEY)))
+            )
+            lineage = parse_lineage(entries)
             has_table = not {*lineage.meta.servers}.isdisjoint(own.servers)
             has_own_table = has_table and lineage.meta.cluster == cluster
-            is_familiar = has_own_table or folder in self._by_vendor
+            is_familiar = has_own_table or folder in self._vendor_prefixes
             present = [
-                Presence.decode(entry.value)
+                PublishedServerInfo.decode(entry.value)
                 for key, entry in entries.items()
-                if key.startswith(SERVERS) and (is_familiar or await self._is_running(entry.lease))
+                if key.startswith(SERVERS_PREFIX)
+                and (is_familiar or await self._was_recently_renewed(entry.lease))
             ]
         except EtcdError as error:
             if error.code != PERMISSION_DENIED:
                 raise
-            return Evidence(peers=-1)
+            return PrefixMatchScore(peers=-1)
         except (ValueError, TypeError, KeyError):  # the keys of another program or a later version
-            return Evidence()
+            return PrefixMatchScore()
         others = {each.server: each for each in present if each.server != own.server}
-        peers = len(Roster(own=own, others=others).peers)
+        peers = len(ClusterState(local=own, other_servers=others).peers)
         if not is_familiar:
             # The triad of another vendor may have run on these machines, and without ports on its
             # SERVER lines it may still. Only servers that run on this triad's ports prove more.
             has_ports = not all(each.startswith("0@") for each in own.servers)
-            return Evidence(peers=peers * has_ports)
-        return Evidence(peers, has_own_table, has_table, lineage.last_write.term * has_table)
+            return PrefixMatchScore(peers=peers * has_ports)
+        return PrefixMatchScore(
+            peers, has_own_table, has_table, lineage.last_write.term * has_table
+        )
 
-    async def _is_running(self, lease: int) -> bool:
+    async def _was_recently_renewed(self, lease: int) -> bool:
         """Return whether the server with this etcd lease has renewed it in the last 5 s.
 
         A killed server still appears in etcd until its etcd lease ends, which can take minutes.
@@ -183,4 +198,4 @@ class PrefixFinder:
         # choose their key prefix, and take over the wrong seat table.
         answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         left_s = int(answer.get("TTL", 0))
-        return left_s >= 0 and int(answer.get("grantedTTL", 0)) - left_s < LOOK_S
+        return left_s >= 0 and int(answer.get("grantedTTL", 0)) - left_s < SEARCH_INTERVAL_S

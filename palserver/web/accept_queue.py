@@ -12,16 +12,16 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable
 
-from palserver.web.handshakes import GIVEN_UP_S, may_have_left
+from palserver.web.handshakes import CLIENT_TIMEOUT_S, may_have_disconnected
 
-PLACES = 128
+HANDSHAKE_SLOTS = 128
 """So many addresses wait for a handshake at a time, each with so many connections at most.
 
 One address that loops on new connections therefore keeps no other in the lobby.
 """
 
 
-class Lobby:
+class AcceptQueue:
     """Passes each accepted socket to ``admit``, now or later, unless its client leaves first.
 
     The owner calls `leave` when an admitted connection has stopped waiting for its handshake.
@@ -30,45 +30,45 @@ class Lobby:
     def __init__(self, admit: Callable[[socket.socket, str], None]) -> None:
         self._admit = admit
         self._admitted = Counter[str]()
-        self._held: deque[tuple[float, socket.socket, str]] = deque()
+        self._queued: deque[tuple[float, socket.socket, str]] = deque()
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._queued)
 
-    def enter(self, sock: socket.socket, address: str) -> None:
+    def add(self, sock: socket.socket, address: str) -> None:
         """Admit a socket, or hold it."""
-        if self._has_place(address):
-            self._let_in(sock, address)
+        if self._has_slot(address):
+            self._take_slot(sock, address)
         else:
-            self._held.append((time.monotonic(), sock, address))
+            self._queued.append((time.monotonic(), sock, address))
 
-    def leave(self, address: str) -> None:
+    def release_slot(self, address: str) -> None:
         """Give the free place to the newest socket, whose client has the most patience left."""
         self._admitted[address] -= 1
         if not self._admitted[address]:
             del self._admitted[address]
-        while self._held and self._has_place(self._held[-1][2]):
-            self._let_in(*self._held.pop()[1:])
+        while self._queued and self._has_slot(self._queued[-1][2]):
+            self._take_slot(*self._queued.pop()[1:])
 
     def sweep(self) -> None:
         """Close the sockets whose clients have given up. Admit the patient, such as a browser."""
-        given_up_at = time.monotonic() - GIVEN_UP_S
-        while self._held and self._held[0][0] < given_up_at:
-            _, sock, address = self._held.popleft()
-            if may_have_left(sock):
+        given_up_at = time.monotonic() - CLIENT_TIMEOUT_S
+        while self._queued and self._queued[0][0] < given_up_at:
+            _, sock, address = self._queued.popleft()
+            if may_have_disconnected(sock):
                 sock.close()
             else:
-                self._let_in(sock, address)
+                self._take_slot(sock, address)
 
     def close(self) -> None:
         """Close all sockets that are held."""
-        while self._held:
-            self._held.pop()[1].close()
+        while self._queued:
+            self._queued.pop()[1].close()
 
-    def _has_place(self, address: str) -> bool:
+    def _has_slot(self, address: str) -> bool:
         waiting = self._admitted[address]
-        return waiting < PLACES if waiting else len(self._admitted) < PLACES
+        return waiting < HANDSHAKE_SLOTS if waiting else len(self._admitted) < HANDSHAKE_SLOTS
 
-    def _let_in(self, sock: socket.socket, address: str) -> None:
+    def _take_slot(self, sock: socket.socket, address: str) -> None:
         self._admitted[address] += 1
         self._admit(sock, address)

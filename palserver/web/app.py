@@ -14,23 +14,23 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from palserver.console.app import Console, is_for_console
-from palserver.node.node import Node
-from palserver.state_dir.admin_channel import Execute
-from palserver.web.body_io import send_reply
-from palserver.web.fair_queue import Rank
-from palserver.web.metrics import NodeCollector
-from palserver.web.protocol import OVERLOADED, ProtocolEndpoint, encoded
-from palserver.web.scheduler import Scheduler
+from palserver.console.app import ConsoleApp, is_console_request
+from palserver.node.node import ServerNode
+from palserver.state_dir.admin_channel import CommandHandler
+from palserver.web.body_io import send_response
+from palserver.web.fair_queue import Priority
+from palserver.web.metrics import NodeMetricsCollector
+from palserver.web.protocol import OVERLOADED, LicenseApiEndpoint, encode_outcome
+from palserver.web.scheduler import RequestScheduler
 
-WAIT_COST_LIMIT_S = 0.02
+MAX_CHARGED_WAIT_S = 0.02
 """While a page waits, a thread may work for it. Of a longer wait, the rest costs nothing."""
 
 
-def new_app(node: Node, scheduler: Scheduler, execute: Execute) -> ASGIApp:
+def create_app(node: ServerNode, scheduler: RequestScheduler, execute: CommandHandler) -> ASGIApp:
     """Return the application of a node. ``execute`` runs the commands of its console."""
     registry = CollectorRegistry()
-    registry.register(NodeCollector(node, scheduler))
+    registry.register(NodeMetricsCollector(node, scheduler))
     ProcessCollector(registry=registry)
 
     async def health(_: Request) -> Response:
@@ -42,38 +42,40 @@ def new_app(node: Node, scheduler: Scheduler, execute: Execute) -> ASGIApp:
         return Response(encode(registry), media_type=media_type)
 
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
-    monitoring, protocol = Router(routes), ProtocolEndpoint(node, scheduler)
+    monitoring, protocol = Router(routes), LicenseApiEndpoint(node, scheduler)
     pages = {
-        "/healthz": in_turn(monitoring, Rank.STATUS, node, scheduler),
-        "/metrics": in_turn(monitoring, Rank.REPORT, node, scheduler),
+        "/healthz": with_fair_scheduling(monitoring, Priority.STATUS, node, scheduler),
+        "/metrics": with_fair_scheduling(monitoring, Priority.REPORT, node, scheduler),
     }
-    console = in_turn(Console(node, execute), Rank.REPORT, node, scheduler)
+    console = with_fair_scheduling(ConsoleApp(node, execute), Priority.REPORT, node, scheduler)
 
     def dispatch(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
-        app = console if is_for_console(scope) else pages.get(scope["path"], protocol)
+        app = console if is_console_request(scope) else pages.get(scope["path"], protocol)
         return app(scope, receive, send)
 
     return dispatch
 
 
-def in_turn(app: ASGIApp, rank: Rank, node: Node, scheduler: Scheduler) -> ASGIApp:
+def with_fair_scheduling(
+    app: ASGIApp, rank: Priority, node: ServerNode, scheduler: RequestScheduler
+) -> ASGIApp:
     """Return an application whose requests wait for their turn, or get ``overloaded``."""
 
     async def wait_and_answer(scope: Scope, receive: Receive, send: Send) -> None:
-        account = scheduler.shares.account(rank, scope["client"][0])
-        if await scheduler.take_turn(account):
+        account = scheduler.fair_queue.get_bucket(rank, scope["client"][0])
+        if await scheduler.wait_for_admission(account):
             began = perf_counter()
-            worked_s = await _time_on_loop(app(scope, receive, send))
+            worked_s = await _measure_loop_time(app(scope, receive, send))
             waited_s = perf_counter() - began - worked_s
-            account.note_cost(worked_s + min(waited_s, WAIT_COST_LIMIT_S))
+            account.record_cost(worked_s + min(waited_s, MAX_CHARGED_WAIT_S))
         else:
-            await send_reply(send, encoded(node, OVERLOADED))
+            await send_response(send, encode_outcome(node, OVERLOADED))
 
     return wait_and_answer
 
 
 @coroutine
-def _time_on_loop(work: Awaitable[None]) -> Generator[Any, None, float]:
+def _measure_loop_time(work: Awaitable[None]) -> Generator[Any, None, float]:
     """Await ``work``, and return the seconds for which it has kept the event loop from others."""
     steps, worked_s = work.__await__(), 0.0
     thrown: BaseException | None = None

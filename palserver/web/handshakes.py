@@ -10,28 +10,28 @@ import sys
 from contextlib import suppress
 from time import perf_counter
 
-from palserver.web.fair_queue import Rank
-from palserver.web.scheduler import Scheduler
+from palserver.web.fair_queue import Priority
+from palserver.web.scheduler import RequestScheduler
 
-WHOLE_COST = 2
+CONNECTION_COST_FACTOR = 2
 """Setting a connection up and ending it takes about as long as its handshake."""
 
 HANDSHAKE_RECORD = b"\x16"
 """The first byte that a client of TLS sends (RFC 8446, 5.1). HTTP begins with a letter."""
 
-LATE_S = 3.5
+MAX_QUEUE_WAIT_S = 3.5
 """A client that has waited longer may give up between its handshake and its answer."""
 
-GIVEN_UP_S = 5.5
+CLIENT_TIMEOUT_S = 5.5
 """palclient of all releases has ended its attempt by then."""
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.001, 0.25
+MIN_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S = 0.001, 0.25
 
 
-class TimedTls(ssl.SSLObject):
+class TimedSSLObject(ssl.SSLObject):
     """Notes how long its handshake computes, which depends much on the kind of key."""
 
-    took_s = 0.0
+    handshake_s = 0.0
 
     def do_handshake(self) -> None:
         """See `ssl.SSLObject`."""
@@ -39,24 +39,26 @@ class TimedTls(ssl.SSLObject):
         try:
             super().do_handshake()
         finally:
-            self.took_s += perf_counter() - began
+            self.handshake_s += perf_counter() - began
 
 
-async def begins_with_tls(sock: socket.socket, timeout_s: float) -> bool:
+async def detect_tls(sock: socket.socket, timeout_s: float) -> bool:
     """Wait for a client's first byte, and leave it unread. Raises OSError, also at the timeout.
 
     It polls, because the event loop of Windows cannot wait for data without reading it.
     """
-    pause_s = FIRST_PAUSE_S
+    pause_s = MIN_POLL_INTERVAL_S
     async with asyncio.timeout(timeout_s):
         while True:
             with suppress(BlockingIOError):
                 return sock.recv(1, socket.MSG_PEEK) == HANDSHAKE_RECORD
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, MAX_POLL_INTERVAL_S)
 
 
-async def await_turn(scheduler: Scheduler, address: str, sock: socket.socket) -> None:
+async def wait_for_admission(
+    scheduler: RequestScheduler, address: str, sock: socket.socket
+) -> None:
     """Wait until the handshake may begin. Raises ConnectionError if its client has left.
 
     After a failover thousands wait. Handshakes for those who gave up would delay the rest until
@@ -64,21 +66,21 @@ async def await_turn(scheduler: Scheduler, address: str, sock: socket.socket) ->
     client that is still there always is, and nobody would be served.
     """
     began = perf_counter()
-    await scheduler.take_turn(scheduler.shares.account(Rank.HANDSHAKE, address))
+    await scheduler.wait_for_admission(scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address))
     waited_s = perf_counter() - began
     if sys.platform == "linux":
-        if waited_s > LATE_S:
+        if waited_s > MAX_QUEUE_WAIT_S:
             # Let the next ones pass. A patient client, such as a browser, is still there then.
-            await asyncio.sleep(GIVEN_UP_S - waited_s)
-        if may_have_left(sock):
+            await asyncio.sleep(CLIENT_TIMEOUT_S - waited_s)
+        if may_have_disconnected(sock):
             raise ConnectionAbortedError
-    elif waited_s > LATE_S:
+    elif waited_s > MAX_QUEUE_WAIT_S:
         # Other systems do not tell whether the client has left. It connects again.
         raise ConnectionAbortedError
-    scheduler.note_handshake()
+    scheduler.on_handshake()
 
 
-def may_have_left(sock: socket.socket) -> bool:
+def may_have_disconnected(sock: socket.socket) -> bool:
     """Whether the client has closed a socket that is not read yet. Only Linux can tell."""
     if sys.platform == "linux":
         poll = select.poll()
@@ -88,6 +90,8 @@ def may_have_left(sock: socket.socket) -> bool:
         return True
 
 
-def charge(scheduler: Scheduler, address: str, tls: TimedTls) -> None:
+def record_cost(scheduler: RequestScheduler, address: str, tls: TimedSSLObject) -> None:
     """Note the cost of a complete handshake."""
-    scheduler.shares.account(Rank.HANDSHAKE, address).note_cost(WHOLE_COST * tls.took_s)
+    scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address).record_cost(
+        CONNECTION_COST_FACTOR * tls.handshake_s
+    )

@@ -20,40 +20,40 @@ from email.utils import formatdate
 from uvicorn import Config
 from uvicorn.server import ServerState
 
-from palserver.config.message_context import name_keys
-from palserver.node.node import Node
-from palserver.state_dir.admin_channel import Execute
+from palserver.config.message_context import replace_flags_with_ini_keys
+from palserver.node.node import ServerNode
+from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web import connections, handshakes
-from palserver.web.accept_queue import Lobby
-from palserver.web.app import new_app
-from palserver.web.connections import Connection
-from palserver.web.reconnect_estimate import Crowd
-from palserver.web.scheduler import Scheduler
+from palserver.web.accept_queue import AcceptQueue
+from palserver.web.app import create_app
+from palserver.web.connections import ClientConnection
+from palserver.web.reconnect_estimate import ReconnectEstimator
+from palserver.web.scheduler import RequestScheduler
 
-WINDOWS_SOCKETS = 100_000
+DEFAULT_MAX_SOCKETS = 100_000
 """Our choice: Windows has no limit on descriptors."""
 
-OTHER_FILES = 512
+RESERVED_DESCRIPTORS = 512
 """Descriptors that are left for files, and for the connections to etcd."""
 
-GUESTS = 2_000
+TRANSIENT_DESCRIPTORS = 2_000
 """Descriptors that are left for connections beyond the limit, and for TLS handshakes."""
 
-SILENT_S = 1.0
+EVICT_SILENT_AFTER_S = 1.0
 """When descriptors run out, a new connection that has been silent this long makes room."""
 
-ACCEPTED_AT_ONCE = 0 if sys.platform == "win32" else 32
+ACCEPT_BATCH_SIZE = 0 if sys.platform == "win32" else 32
 """After the first. On Windows all must come from `ResetTolerantProactor`."""
 
-PAUSE_S = 0.01
-CLOSING_S = 1.0
+RETRY_INTERVAL_S = 0.01
+SHUTDOWN_TIMEOUT_S = 1.0
 
 log = logging.getLogger("palserver")
 
 
 def raise_descriptor_limit() -> int:
     """Let this process open as many files as it may. Returns how many can be sockets of clients."""
-    sockets = WINDOWS_SOCKETS
+    sockets = DEFAULT_MAX_SOCKETS
     if sys.platform != "win32":
         import resource
 
@@ -64,7 +64,7 @@ def raise_descriptor_limit() -> int:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 soft = wanted
         if soft != resource.RLIM_INFINITY:
-            sockets = soft - min(OTHER_FILES, soft // 3)
+            sockets = soft - min(RESERVED_DESCRIPTORS, soft // 3)
     return sockets
 
 
@@ -75,32 +75,32 @@ class WebServer:
         limit: How many connections stay open between requests.
     """
 
-    def __init__(self, node: Node, sockets_limit: int, execute: Execute) -> None:
-        self.node, self._sockets_limit = node, sockets_limit
-        self.limit = sockets_limit - min(GUESTS, sockets_limit // 4)
-        wanted = node.settings.max_connections or self.limit
-        if wanted > self.limit:
+    def __init__(self, node: ServerNode, max_sockets: int, execute: CommandHandler) -> None:
+        self.node, self._max_sockets = node, max_sockets
+        self.max_keepalive = max_sockets - min(TRANSIENT_DESCRIPTORS, max_sockets // 4)
+        wanted = node.settings.max_connections or self.max_keepalive
+        if wanted > self.max_keepalive:
             log.warning(
                 "%s is %d, but the limit on open files allows %d. Raise that limit:"
                 " ulimit -n, or LimitNOFILE= for systemd.",
-                name_keys("--max-connections", node.settings),
+                replace_flags_with_ini_keys("--max-connections", node.settings),
                 wanted,
-                self.limit,
+                self.max_keepalive,
             )
-        self.limit = min(self.limit, wanted)
+        self.max_keepalive = min(self.max_keepalive, wanted)
         # Those with a place, the least recently used first; and all others, the oldest first.
-        self._kept: OrderedDict[Connection, float] = OrderedDict()
-        self._guests: OrderedDict[Connection, float] = OrderedDict()
-        self._opening: dict[Connection, asyncio.Task[None]] = {}
-        self._accepting: list[asyncio.Task[None]] = []
-        self._is_full = False
-        self._crowd = Crowd()
-        self._lobby = Lobby(self._admit)
-        self._admitted: dict[Connection, str] = {}
-        self.scheduler = Scheduler(node.is_store_late, node.storing_s)
+        self._keepalive: OrderedDict[ClientConnection, float] = OrderedDict()
+        self._transient: OrderedDict[ClientConnection, float] = OrderedDict()
+        self._open_tasks: dict[ClientConnection, asyncio.Task[None]] = {}
+        self._accept_tasks: list[asyncio.Task[None]] = []
+        self._has_warned_full = False
+        self._reconnect_estimator = ReconnectEstimator()
+        self._accept_queue = AcceptQueue(self._admit)
+        self._handshake_slots: dict[ClientConnection, str] = {}
+        self.scheduler = RequestScheduler(node.is_store_lagging, node.store_cpu_cost_s)
         self.state = ServerState()
         self.config = Config(
-            new_app(node, self.scheduler, execute),
+            create_app(node, self.scheduler, execute),
             interface="asgi3",
             ws="none",
             log_config=None,
@@ -112,184 +112,197 @@ class WebServer:
 
     async def serve(self, sockets: Sequence[socket.socket]) -> None:
         """Accept connections until `close`, and end those that are overdue until cancelled."""
-        self._accepting = [asyncio.create_task(self._accept(each)) for each in sockets]
+        self._accept_tasks = [asyncio.create_task(self._accept_loop(each)) for each in sockets]
         while True:
             self.state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
             now = time.monotonic()
             # After the sleep, so that what arrived while the process was frozen has been read.
             await asyncio.sleep(1)
-            for each in [each for each in (*self._kept, *self._guests) if each.closes_at < now]:
-                self._drop(each)
-            self._lobby.sweep()
-            self.scheduler.shares.forget_idle(time.perf_counter())
-            await self._follow_crowd()
+            for each in [
+                each for each in (*self._keepalive, *self._transient) if each.deadline < now
+            ]:
+                self._abort(each)
+            self._accept_queue.sweep()
+            self.scheduler.fair_queue.prune_idle_buckets(time.perf_counter())
+            await self._update_adaptive_ttl()
 
-    async def _follow_crowd(self) -> None:
+    async def _update_adaptive_ttl(self) -> None:
         """Tell the node how long its desktops would need to connect again."""
         node = self.node
-        desktops = node.master.count_held() if node.master else 0
-        if len(self._kept) < self.limit:
+        desktops = node.master.count_checkouts() if node.master else 0
+        if len(self._keepalive) < self.max_keepalive:
             # One program may hold many leases. Beyond the limit, connections do not tell how many.
-            desktops = min(desktops, len(self._kept))
-        handshakes_s = await self._crowd.handshakes_s(desktops, node.files.tls)
+            desktops = min(desktops, len(self._keepalive))
+        handshakes_s = await self._reconnect_estimator.estimate_s(desktops, node.files.tls)
         failover_s = node.store.view().failover_s
-        node.growing_ttl.follow(handshakes_s, ttl_s=node.config.ttl_s, failover_s=failover_s)
+        node.adaptive_ttl.update(handshakes_s, ttl_s=node.config.ttl_s, failover_s=failover_s)
 
-    def add(self, sock: socket.socket) -> None:
+    def add_listener(self, sock: socket.socket) -> None:
         """Accept connections on a further socket, once `serve` runs."""
-        self._accepting.append(asyncio.create_task(self._accept(sock)))
+        self._accept_tasks.append(asyncio.create_task(self._accept_loop(sock)))
 
     async def close(self) -> None:
         """Stop accepting, let the last replies leave, and close all connections."""
-        for task in self._accepting:
+        for task in self._accept_tasks:
             task.cancel()
-        self._lobby.close()
+        self._accept_queue.close()
         if self.state.tasks:
-            await asyncio.wait(self.state.tasks, timeout=CLOSING_S)
-        for connection in (*self._kept, *self._guests):
-            self._drop(connection)
-        await asyncio.gather(*self._accepting, *self._opening.values(), return_exceptions=True)
+            await asyncio.wait(self.state.tasks, timeout=SHUTDOWN_TIMEOUT_S)
+        for connection in (*self._keepalive, *self._transient):
+            self._abort(connection)
+        await asyncio.gather(
+            *self._accept_tasks, *self._open_tasks.values(), return_exceptions=True
+        )
         await asyncio.sleep(0)
 
     # --- for connections --------------------------------------------------------------------------
 
-    def keeps(self, connection: Connection) -> bool:
+    def try_keep_alive(self, connection: ClientConnection) -> bool:
         """Note a request. Returns whether its connection stays open after the answer."""
         now = time.monotonic()
-        if connection in self._kept:
-            self._kept.move_to_end(connection)
-        elif len(self._kept) < self.limit or self._drop_unused(now):
-            self._guests.pop(connection, None)
+        if connection in self._keepalive:
+            self._keepalive.move_to_end(connection)
+        elif len(self._keepalive) < self.max_keepalive or self._evict_idle_connection(now):
+            self._transient.pop(connection, None)
         else:
-            if not self._is_full:
-                self._is_full = True
+            if not self._has_warned_full:
+                self._has_warned_full = True
                 log.warning(
                     "%d connections are open, which is the limit (%s). Further"
                     " clients are served, but need a new connection for each request.",
-                    self.limit,
-                    name_keys("--max-connections", self.node.settings),
+                    self.max_keepalive,
+                    replace_flags_with_ini_keys("--max-connections", self.node.settings),
                 )
             return False
-        self._kept[connection] = now
+        self._keepalive[connection] = now
         return True
 
-    def forget(self, connection: Connection) -> None:
+    def remove_connection(self, connection: ClientConnection) -> None:
         """Note that a connection has ended."""
-        self._kept.pop(connection, None)
-        self._guests.pop(connection, None)
+        self._keepalive.pop(connection, None)
+        self._transient.pop(connection, None)
 
-    def _drop_unused(self, now: float) -> bool:
+    def _evict_idle_connection(self, now: float) -> bool:
         """Close a connection that no lease can depend on, if there is one."""
-        oldest, used_at = next(iter(self._kept.items()))
-        ttl_s = max(self.node.config.ttl_s, self.node.growing_ttl.grown_s)
-        is_unused = used_at < now - ttl_s and not oldest.is_waiting
+        oldest, used_at = next(iter(self._keepalive.items()))
+        ttl_s = max(self.node.config.ttl_s, self.node.adaptive_ttl.extended_ttl_s)
+        is_unused = used_at < now - ttl_s and not oldest.is_waiting_for_server
         if is_unused:
-            self._drop(oldest)
+            self._abort(oldest)
         return is_unused
 
-    def _drop(self, connection: Connection) -> None:
-        self.forget(connection)
+    def _abort(self, connection: ClientConnection) -> None:
+        self.remove_connection(connection)
         if connection.client:
             connection.transport.abort()
-        elif connection in self._opening:
-            self._opening[connection].cancel()
+        elif connection in self._open_tasks:
+            self._open_tasks[connection].cancel()
 
     # --- new connections --------------------------------------------------------------------------
 
-    async def _accept(self, listener: socket.socket) -> None:
+    async def _accept_loop(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         listener.setblocking(False)
         with listener:
             while True:
-                await self._make_room()
+                await self._wait_for_free_descriptor()
                 try:
-                    self._add(*await loop.sock_accept(listener))
-                    self._add_waiting(listener)
+                    self._on_accept(*await loop.sock_accept(listener))
+                    self._drain_backlog(listener)
                 except OSError:
                     # The client has left, or the system lacks descriptors or memory.
-                    await asyncio.sleep(PAUSE_S)
+                    await asyncio.sleep(RETRY_INTERVAL_S)
                 # asyncio's own loops accept without a pause as long as clients wait.
                 await asyncio.sleep(0)
 
-    def _add_waiting(self, listener: socket.socket) -> None:
+    def _drain_backlog(self, listener: socket.socket) -> None:
         """Empty the system's queue, where a client would wait behind all those of a loop."""
         with suppress(BlockingIOError):
-            for _ in range(min(self._free_sockets, ACCEPTED_AT_ONCE)):
-                self._add(*listener.accept())
+            for _ in range(min(self._free_sockets, ACCEPT_BATCH_SIZE)):
+                self._on_accept(*listener.accept())
 
     @property
     def _free_sockets(self) -> int:
-        return self._sockets_limit - len(self._kept) - len(self._guests) - len(self._lobby)
+        return (
+            self._max_sockets
+            - len(self._keepalive)
+            - len(self._transient)
+            - len(self._accept_queue)
+        )
 
-    def _add(self, sock: socket.socket, peer: tuple[str, int]) -> None:
+    def _on_accept(self, sock: socket.socket, peer: tuple[str, int]) -> None:
         if self.node.files.tls:
-            self._lobby.enter(sock, peer[0])
+            self._accept_queue.add(sock, peer[0])
         else:
-            self._begin_opening(sock, peer[0])
+            self._start_connection(sock, peer[0])
 
     def _admit(self, sock: socket.socket, address: str) -> None:
-        connection = self._begin_opening(sock, address)
-        self._admitted[connection] = address
-        self._opening[connection].add_done_callback(lambda _: self._free_place(connection))
+        connection = self._start_connection(sock, address)
+        self._handshake_slots[connection] = address
+        self._open_tasks[connection].add_done_callback(
+            lambda _: self._release_handshake_slot(connection)
+        )
 
-    def _free_place(self, connection: Connection) -> None:
-        if connection in self._admitted:
-            self._lobby.leave(self._admitted.pop(connection))
+    def _release_handshake_slot(self, connection: ClientConnection) -> None:
+        if connection in self._handshake_slots:
+            self._accept_queue.release_slot(self._handshake_slots.pop(connection))
 
-    def _begin_opening(self, sock: socket.socket, address: str) -> Connection:
+    def _start_connection(self, sock: socket.socket, address: str) -> ClientConnection:
         sock.setblocking(False)
-        connection = Connection(self, address)
-        self._guests[connection] = time.monotonic()
-        self._opening[connection] = asyncio.create_task(self._open(connection, sock))
+        connection = ClientConnection(self, address)
+        self._transient[connection] = time.monotonic()
+        self._open_tasks[connection] = asyncio.create_task(self._open(connection, sock))
         return connection
 
-    async def _make_room(self) -> None:
+    async def _wait_for_free_descriptor(self) -> None:
         """Wait until there is a descriptor. Meanwhile new clients wait in the system's queue."""
         while self._free_sockets <= 0:
-            silent = next((each for each in self._guests if not each.is_waiting), None)
-            if silent and self._guests[silent] < time.monotonic() - SILENT_S:
-                self._drop(silent)
+            silent = next(
+                (each for each in self._transient if not each.is_waiting_for_server), None
+            )
+            if silent and self._transient[silent] < time.monotonic() - EVICT_SILENT_AFTER_S:
+                self._abort(silent)
                 await asyncio.sleep(0)
             else:
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
-    async def _open(self, connection: Connection, sock: socket.socket) -> None:
+    async def _open(self, connection: ClientConnection, sock: socket.socket) -> None:
         """Give a socket to its connection; with TLS, when the handshake has its turn."""
         try:
-            has_tls = self.node.files.tls and await self._await_handshake(connection, sock)
-            connection.is_waiting = False
+            has_tls = self.node.files.tls and await self._wait_to_start_tls(connection, sock)
+            connection.is_waiting_for_server = False
             # Not only after the handshake, which a silent client never completes.
-            self._free_place(connection)
+            self._release_handshake_slot(connection)
             tls = self.node.files.tls if has_tls else None
             if tls:
-                tls.sslobject_class = handshakes.TimedTls
+                tls.sslobject_class = handshakes.TimedSSLObject
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
                 sock,
                 ssl=tls,
-                ssl_handshake_timeout=connections.REQUEST_S if tls else None,
+                ssl_handshake_timeout=connections.REQUEST_TIMEOUT_S if tls else None,
             )
             if connection.tls:
-                handshakes.charge(self.scheduler, connection.address, connection.tls)
+                handshakes.record_cost(self.scheduler, connection.address, connection.tls)
         except OSError:
             pass  # the client has left, or does not speak TLS
         finally:
-            del self._opening[connection]
+            del self._open_tasks[connection]
             if not connection.client:
-                self.forget(connection)
+                self.remove_connection(connection)
 
-    async def _await_handshake(self, connection: Connection, sock: socket.socket) -> bool:
+    async def _wait_to_start_tls(self, connection: ClientConnection, sock: socket.socket) -> bool:
         """Wait for the turn of a handshake. Returns False for a client that may go without."""
         try:
             if self.node.settings.allow_plain:
                 # Until its first byte, it is a silent connection that `_make_room` may close.
-                connection.is_waiting = False
-                if not await handshakes.begins_with_tls(sock, connections.REQUEST_S):
+                connection.is_waiting_for_server = False
+                if not await handshakes.detect_tls(sock, connections.REQUEST_TIMEOUT_S):
                     return False
-                connection.is_waiting = True
-            await handshakes.await_turn(self.scheduler, connection.address, sock)
+                connection.is_waiting_for_server = True
+            await handshakes.wait_for_admission(self.scheduler, connection.address, sock)
         except BaseException:
             sock.close()
             raise
-        self._guests[connection] = time.monotonic()
+        self._transient[connection] = time.monotonic()
         return True

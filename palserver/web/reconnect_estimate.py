@@ -10,40 +10,47 @@ from time import perf_counter, process_time, thread_time
 from palserver import clock
 from palserver.model.timing import LONG_AGO
 
-FEW_DESKTOPS = 200
+MIN_CLIENTS = 200
 """Below this, even slow handshakes are over in seconds, so nothing is measured."""
 
-MEASURED_FOR_S = 1.0
+BENCHMARK_DURATION_S = 1.0
 """Several periods of a limit on CPU time, which Linux enforces ten times a second."""
 
-MEASURED_EVERY_S = 600.0
+BENCHMARK_INTERVAL_S = 600.0
 
 FLIGHTS = 2
 """How often each side of a handshake has to act."""
 
 
-class Crowd:
+class ReconnectEstimator:
     """The desktops of a server with TLS, and the time that a handshake takes."""
 
     def __init__(self) -> None:
-        self._desktops, self._handshake_s = 0, 0.0
-        self._measured: ssl.SSLContext | None = None
+        self._peak_clients, self._handshake_s = 0, 0.0
+        self._measured_context: ssl.SSLContext | None = None
         self._measured_at = LONG_AGO
 
-    async def handshakes_s(self, desktops: int, tls: ssl.SSLContext | None) -> float:
+    async def estimate_s(self, desktops: int, tls: ssl.SSLContext | None) -> float:
         """Return the time for a handshake with each desktop; 0 for a small site, or without TLS.
 
         The count falls only with a new measurement, so that a warning does not come and go with
         single desktops.
         """
-        self._desktops = max(self._desktops, desktops)
-        if tls is None or self._desktops < FEW_DESKTOPS:
+        self._peak_clients = max(self._peak_clients, desktops)
+        if tls is None or self._peak_clients < MIN_CLIENTS:
             return 0.0
-        if tls is not self._measured or clock.elapsed_s() > self._measured_at + MEASURED_EVERY_S:
-            self._measured, self._measured_at, self._desktops = tls, clock.elapsed_s(), desktops
+        if (
+            tls is not self._measured_context
+            or clock.elapsed_s() > self._measured_at + BENCHMARK_INTERVAL_S
+        ):
+            self._measured_context, self._measured_at, self._peak_clients = (
+                tls,
+                clock.elapsed_s(),
+                desktops,
+            )
             with suppress(ssl.SSLError):  # clients name what is wrong with the certificate
                 self._handshake_s = await asyncio.to_thread(measure_handshake_s, tls)
-        return self._desktops * self._handshake_s
+        return self._peak_clients * self._handshake_s
 
 
 def measure_handshake_s(tls: ssl.SSLContext) -> float:
@@ -56,7 +63,7 @@ def measure_handshake_s(tls: ssl.SSLContext) -> float:
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     began, cpu_before_s = perf_counter(), process_time()
     costs_s = [_handshake_cpu_s(trusting, tls)]
-    while perf_counter() < began + MEASURED_FOR_S:
+    while perf_counter() < began + BENCHMARK_DURATION_S:
         costs_s.append(_handshake_cpu_s(trusting, tls))
     # The event loop works meanwhile, so the time of all threads counts towards the share.
     share_of_core = min(1.0, (process_time() - cpu_before_s) / (perf_counter() - began)) or 1.0

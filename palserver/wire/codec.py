@@ -15,16 +15,22 @@ from functools import partial
 
 from palserver.model import json_fields
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.limits import IDS_LIMIT, NAME_LIMIT, NUMBER_LIMIT, PARK_LIMIT_S, TEXT_LIMIT
-from palserver.model.problems import problem
+from palserver.model.limits import (
+    MAX_IDS_PER_REQUEST,
+    MAX_JSON_INTEGER,
+    MAX_LONG_POLL_S,
+    MAX_NAME_LENGTH,
+    MAX_TEXT_LENGTH,
+)
+from palserver.model.problems import problem_response
 from palserver.model.requests import Checkout, ClientCall, Renew, Request, Return, Status, Usage
 
 Headers = Iterable[tuple[bytes, bytes]]
 """Names are in lower case, as in ASGI."""
 
-REQUEST_LIMIT_BYTES = 64 * 1024  # limit of the protocol for a client's request
-TTL_LIMIT_S = 24 * 3600.0  # that a client may ask for; it gets the server's ttl at most
-BORROW_LIMIT_S = 10 * 365 * 24 * 3600.0  # far above any useful borrowing time
+MAX_REQUEST_BYTES = 64 * 1024  # limit of the protocol for a client's request
+MAX_REQUESTED_TTL_S = 24 * 3600.0  # that a client may ask for; it gets the server's ttl at most
+MAX_BORROW_DURATION_S = 10 * 365 * 24 * 3600.0  # far above any useful borrowing time
 
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _INTEGER = re.compile(r"[0-9]{1,16}")
@@ -42,7 +48,7 @@ class Refused(Exception):
         self, detail: str, *, name: str = "bad-request", status: int | None = None, allow: str = ""
     ) -> None:
         super().__init__(detail)
-        self._problem = problem(name, detail)
+        self._problem = problem_response(name, detail)
         self.status = status or self._problem.status
         self.allow = allow
 
@@ -60,18 +66,18 @@ class Reply:
     body: bytes
 
 
-def too_large(limit_bytes: int) -> Refused:
+def body_too_large_error(limit_bytes: int) -> Refused:
     """Return the refusal of a body over ``limit_bytes``."""
     return Refused(f"The body is larger than {limit_bytes} bytes.", name="too-large")
 
 
-def unsupported_version(version: str, *, supported: str) -> Refused:
+def unsupported_version_error(version: str, *, supported: str) -> Refused:
     """Return the refusal of a request in another version of the protocol."""
     detail = f"Version {version!r} of the protocol is not spoken here; {supported!r} is."
     return Refused(detail, name="unsupported-version")
 
 
-def read_call(
+def decode_request(
     *, method: str, path: str, headers: Headers, body: bytes, address: str = ""
 ) -> ClientCall:
     """Decode the request of the client at ``address``. Raises Refused, which contains the reply."""
@@ -96,7 +102,7 @@ def read_call(
         raise Refused(str(error)) from error
 
 
-def read_object(body: bytes) -> dict[str, object]:
+def decode_json_object(body: bytes) -> dict[str, object]:
     """Decode a body that must be one JSON object in UTF-8 with finite numbers. Raises Refused."""
     try:
         value = json_fields.from_json(body)
@@ -132,7 +138,7 @@ def _resource(path: str) -> tuple[str, str]:
     version, _, rest = path.removeprefix("/").partition("/")
     if version != "v1":
         if _VERSION.fullmatch(version):
-            raise unsupported_version(version, supported="v1")
+            raise unsupported_version_error(version, supported="v1")
         raise Refused(f"There is nothing at {path!r}.", status=404)
     resource, _, checkout_id = rest.partition("/")
     return resource, checkout_id
@@ -147,15 +153,19 @@ def _wait_limits(headers: Headers) -> tuple[float, int]:
             for preference in value.decode("latin-1").split(","):
                 token, _, setting = preference.partition(";")[0].partition("=")
                 if token.strip().lower() == "wait":
-                    park_s = _read_integer("Prefer: wait", setting.strip().strip('"'), PARK_LIMIT_S)
+                    park_s = _read_integer(
+                        "Prefer: wait", setting.strip().strip('"'), MAX_LONG_POLL_S
+                    )
         elif name == b"after-term":
-            after_term = _read_integer("After-Term", value.decode("latin-1").strip(), NUMBER_LIMIT)
+            after_term = _read_integer(
+                "After-Term", value.decode("latin-1").strip(), MAX_JSON_INTEGER
+            )
     return float(park_s), after_term
 
 
 def _read_integer(name: str, text: str, limit: int) -> int:
     if not _INTEGER.fullmatch(text) or int(text) > limit:
-        got = text[:TEXT_LIMIT]
+        got = text[:MAX_TEXT_LENGTH]
         raise Refused(f"{name} must be an integer from 0 to {limit}, got {got!r}.")
     return int(text)
 
@@ -163,10 +173,10 @@ def _read_integer(name: str, text: str, limit: int) -> int:
 # --- the requests, one by one ---------------------------------------------------------------------
 
 
-_NAME = json_fields.printable(minimum=1, maximum=NAME_LIMIT)
-_TEXT = json_fields.printable(maximum=TEXT_LIMIT)
-_NONEMPTY_TEXT = json_fields.printable(minimum=1, maximum=TEXT_LIMIT)
-_TTL = partial(json_fields.read_number, minimum=0, maximum=TTL_LIMIT_S, is_open=True)
+_NAME = json_fields.printable(minimum=1, maximum=MAX_NAME_LENGTH)
+_TEXT = json_fields.printable(maximum=MAX_TEXT_LENGTH)
+_NONEMPTY_TEXT = json_fields.printable(minimum=1, maximum=MAX_TEXT_LENGTH)
+_TTL = partial(json_fields.read_number, minimum=0, maximum=MAX_REQUESTED_TTL_S, is_open=True)
 
 _HOLDER = partial(
     json_fields.read_members,
@@ -206,7 +216,9 @@ _CHECKOUT = partial(
 _BORROW = partial(
     json_fields.read_members,
     readers={
-        "for_s": partial(json_fields.read_number, minimum=0, maximum=BORROW_LIMIT_S, is_open=True)
+        "for_s": partial(
+            json_fields.read_number, minimum=0, maximum=MAX_BORROW_DURATION_S, is_open=True
+        )
     },
     needed=("for_s",),
 )
@@ -214,7 +226,7 @@ _BORROW = partial(
 
 def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
     checkout_id = _checkout_id(checkout_id)
-    members = read_object(body)
+    members = decode_json_object(body)
     given = _CHECKOUT(members, "")
     given["id"] = checkout_id
     given["nonce"] = given.get("nonce") or ""
@@ -226,7 +238,7 @@ def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
 
 def _read_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
     read = _read_checkout(checkout_id, body, address)
-    members = read_object(body)
+    members = decode_json_object(body)
     for_s = _BORROW(members, "")["for_s"]
     held = members.get("replaces")
     replaces = "" if held is None else _checkout_id(held)
@@ -235,16 +247,18 @@ def _read_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
 
 
 def _ids(body: bytes) -> tuple[str, ...]:
-    members = read_object(body)
+    members = decode_json_object(body)
     ids = json_fields.read_list(members.get("ids"), "ids")
-    if len(ids) > IDS_LIMIT:
-        raise Refused(f"ids holds {len(ids)} ids; one request may name {IDS_LIMIT} at most.")
+    if len(ids) > MAX_IDS_PER_REQUEST:
+        raise Refused(
+            f"ids holds {len(ids)} ids; one request may name {MAX_IDS_PER_REQUEST} at most."
+        )
     return tuple(map(_checkout_id, ids))
 
 
 def _read_return(body: bytes) -> Return:
     ids = _ids(body)
-    idle = read_object(body).get("idle")
+    idle = decode_json_object(body).get("idle")
     # Earlier releases ignored this member, so no value of it may keep seats from coming back.
     named = [each for each in idle if isinstance(each, str)] if isinstance(idle, list) else ()
     return Return(ids=ids, idle=frozenset(named))
@@ -255,7 +269,7 @@ def _after(query: str) -> int | None:
     for parameter in query.split("&"):
         name, _, value = parameter.partition("=")
         if name == "after":
-            return _read_integer("after", value, NUMBER_LIMIT)
+            return _read_integer("after", value, MAX_JSON_INTEGER)
     return None
 
 

@@ -1,7 +1,7 @@
 """Decide who may ask a server, and sign its replies.
 
-Any web page can make a browser send requests to a server, even on the loopback interface. `Guard`
-refuses those, and requests that lack an access key. `Signer` proves to a client that a reply comes
+Any web page can make a browser send requests to a server, even on the loopback interface. `RequestGuard`
+refuses those, and requests that lack an access key. `ResponseSigner` proves to a client that a reply comes
 from the server that the license names.
 """
 
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from palclient.text.lexical import normalize_host
 from palserver.model.addresses import is_loopback
 from palserver.model.json_fields import to_json
-from palserver.model.problems import Outcome, problem
+from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout, Request, Usage
 from palserver.wire.codec import Headers, Refused, Reply
 
@@ -32,20 +32,20 @@ BORROWS_PATH = "/v1/borrows/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Guard:
+class RequestGuard:
     """The checks that a request must pass before it is served, and the signer of the replies.
 
     Attributes:
         names: The host names of this server, as ``normalize_host`` returns them.
         signer: Signs the replies to clients that ask for it; None for a server without a key.
-        access_keys: The `digest_key` of each access key; none if the server serves everybody.
+        access_keys: The `hash_access_key` of each access key; none if the server serves everybody.
     """
 
     names: Collection[str] = ()
-    signer: Signer | None = None
+    signer: ResponseSigner | None = None
     access_keys: Collection[bytes] = field(default=(), repr=False)
 
-    def admits(self, request: Request, headers: Headers) -> bool:
+    def is_authorized(self, request: Request, headers: Headers) -> bool:
         """Return whether a request needs no access key, or has a valid one.
 
         Renewals and returns need none: their ids are secret, and a new key must cost no seat.
@@ -53,20 +53,20 @@ class Guard:
         if not self.access_keys or not isinstance(request, Checkout | Usage):
             return True
         scheme, _, key = dict(headers).get(b"authorization", b"").partition(b" ")
-        return scheme.lower() == b"bearer" and digest_key(key.strip()) in self.access_keys
+        return scheme.lower() == b"bearer" and hash_access_key(key.strip()) in self.access_keys
 
-    def check(self, headers: Headers) -> None:
+    def check_host_and_origin(self, headers: Headers) -> None:
         """Raise Refused for a request that is meant for another host, or comes from its pages."""
         fields = dict(headers)
         host = fields.get(b"host", b"")
         origin = fields.get(b"origin")
-        if host and CLIENT_HEADER not in fields and not self._is_own(host.decode("latin-1")):
+        if host and CLIENT_HEADER not in fields and not self._is_local_host(host.decode("latin-1")):
             raise _foreign("Host", host)
         # Also "null", which each page can send, and other ports of this machine.
         if origin is not None and origin not in (b"http://" + host, b"https://" + host):
             raise _foreign("Origin", origin)
 
-    def _is_own(self, name: str) -> bool:
+    def _is_local_host(self, name: str) -> bool:
         """Return whether a host and port mean this server; a remote web page has another host."""
         host, is_fixed = _read_host(name)
         # Clients may leave out the domain.
@@ -77,19 +77,19 @@ class Guard:
         )
 
 
-def digest_key(key: bytes) -> bytes:
+def hash_access_key(key: bytes) -> bytes:
     """Return what is compared in place of an access key, so that the time taken reveals none."""
     return sha256(key).digest()
 
 
-def refuse_stranger(headers: Headers, *, is_master: bool) -> Outcome:
-    """Return the reply to a request that `Guard.admits` does not admit."""
+def unauthorized_response(headers: Headers, *, is_master: bool) -> ApiResponse:
+    """Return the reply to a request that `RequestGuard.admits` does not admit."""
     is_given = b"authorization" in dict(headers)
     detail = "The access key is not valid." if is_given else "The server needs an access key."
     # A client of 0.2.0 takes any server that denies for the master of its term. If two servers
     # denied in one term, it would trust neither, and lose its seats. So a standby names term 0.
     term = {} if is_master else {"term": 0}
-    return problem("unauthorized", detail, **term)
+    return problem_response("unauthorized", detail, **term)
 
 
 def _foreign(what: str, name: bytes) -> Refused:
@@ -109,7 +109,7 @@ def _read_host(name: str) -> tuple[str, bool]:
     return host, is_loopback(host) or host.rpartition(".")[2] == "localhost"
 
 
-def signing_with(key: Ed25519PrivateKey) -> Callable[[bytes], bytes]:
+def make_sign_function(key: Ed25519PrivateKey) -> Callable[[bytes], bytes]:
     """Return ``key.sign``, or libsodium's faster way to the same signatures if it is installed."""
     try:
         from nacl.bindings import crypto_sign, crypto_sign_BYTES, crypto_sign_seed_keypair
@@ -120,22 +120,22 @@ def signing_with(key: Ed25519PrivateKey) -> Callable[[bytes], bytes]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Signer:
+class ResponseSigner:
     """Signs replies with the key of the server (docs/reference/signatures.md)."""
 
     key: Ed25519PrivateKey
     license_text: str
-    _digest: bytes = field(init=False, repr=False)
-    _public: bytes = field(init=False, repr=False)
-    _member: bytes = field(init=False, repr=False)
+    _license_digest: bytes = field(init=False, repr=False)
+    _public_key_hex: bytes = field(init=False, repr=False)
+    _license_suffix: bytes = field(init=False, repr=False)
     _sign: Callable[[bytes], bytes] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "_sign", signing_with(self.key))
+        object.__setattr__(self, "_sign", make_sign_function(self.key))
         for name, text in {
-            "_digest": sha256(self.license_text.encode()).hexdigest(),
-            "_public": self.key.public_key().public_bytes_raw().hex(),
-            "_member": f',"license":{to_json(self.license_text)}}}',
+            "_license_digest": sha256(self.license_text.encode()).hexdigest(),
+            "_public_key_hex": self.key.public_key().public_bytes_raw().hex(),
+            "_license_suffix": f',"license":{to_json(self.license_text)}}}',
         }.items():
             object.__setattr__(self, name, text.encode("ascii"))
 
@@ -155,16 +155,16 @@ class Signer:
             subject = b"request " + sha256(request).hexdigest().encode("ascii")
         else:
             return reply
-        if self._digest not in fields.get(b"known-license", b""):
+        if self._license_digest not in fields.get(b"known-license", b""):
             # Each body is a JSON object with members.
-            body = reply.body[:-1] + self._member
+            body = reply.body[:-1] + self._license_suffix
             length = b"content-length", b"%d" % len(body)
             kept = [length if each[0] == length[0] else each for each in reply.headers]
             reply = Reply(status=reply.status, headers=tuple(kept), body=body)
-        return self._signed(subject, self._digest, reply)
+        return self._add_signature(subject, self._license_digest, reply)
 
-    def _signed(self, subject: bytes, digest: bytes, reply: Reply) -> Reply:
+    def _add_signature(self, subject: bytes, digest: bytes, reply: Reply) -> Reply:
         head = b"palclient answer 1\n%b\n%d\n%b\n" % (subject, reply.status, digest)
-        value = b"%b.%b.%b" % (digest, self._public, hexlify(self._sign(head + reply.body)))
+        value = b"%b.%b.%b" % (digest, self._public_key_hex, hexlify(self._sign(head + reply.body)))
         headers = *reply.headers, (b"palclient-signature", value)
         return Reply(status=reply.status, headers=headers, body=reply.body)

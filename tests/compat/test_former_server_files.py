@@ -9,8 +9,8 @@ import shutil
 import pytest
 
 from palserver.config.split_brain import status_probe
-from palserver.config.split_brain.startup_gate import LINGER_S
-from palserver.triad.election.roster import Presence
+from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
+from palserver.triad.election.roster import PublishedServerInfo
 from tests.compat.releases import FORMER_SERVER_RELEASES, STORED
 from tests.simulation.etcd_triad.stepping import serving, start, wait
 from tests.support.virtual.site import Site
@@ -29,9 +29,9 @@ def site(stored, tmp_path, monkeypatch, request):
 
     async def ask(addresses, **_):
         asked = [each for each in site.statuses if each["node"] in addresses]
-        return [status_probe.read_status(each["node"], each) for each in asked]
+        return [status_probe.parse_status(each["node"], each) for each in asked]
 
-    monkeypatch.setattr(status_probe, "ask_servers", ask)
+    monkeypatch.setattr(status_probe, "probe_servers", ask)
     hostids = ["INTERNET=127.0.0.2"]
     monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: hostids)
     with Site(tmp_path) as site:
@@ -46,10 +46,10 @@ def test_a_server_that_has_only_waited_continues_to_wait(site):
         site.stop()
         assert site.start().take("a") == "no-quorum"
         assert site.statuses[0]["node"] in site.body["detail"]
-        assert site.node.gives_way_to == [each["node"] for each in site.statuses]
+        assert site.node.yields_to == [each["node"] for each in site.statuses]
     site.statuses = []
-    site.wait(LINGER_S)
-    site.run(site.admin.former.look())
+    site.wait(RESTART_GRACE_S)
+    site.run(site.admin.previous_servers.look())
     site.wait(0.25)
     assert site.take("a") == 201
 
@@ -88,14 +88,14 @@ def test_a_dismissed_warning_stays_dismissed(site):
 @since_0_7_0
 def test_the_host_id_is_read_from_a_single_servers_status(stored):
     (status,) = json.loads((stored / "moved-served" / "statuses.json").read_text())
-    assert status_probe.read_status(status["node"], status).hostid == "ANY"
+    assert status_probe.parse_status(status["node"], status).hostid == "ANY"
 
 
 @pytest.mark.parametrize("site", ["shrunk-served"], indirect=True)
 def test_the_term_exceeds_the_stored_term_of_former_servers(site):
     term = site.statuses[0]["term"]
     site.statuses = []
-    assert site.start().node.about()["term"] > term
+    assert site.start().node.common_response_fields()["term"] > term
 
 
 @pytest.mark.parametrize("site", ["moved-served"], indirect=True)
@@ -109,17 +109,19 @@ def test_a_master_yields_only_to_a_primary_that_has_a_vote(
     stored, monkeypatch, has_vote, secondary_serves
 ):
     presence = (stored / f"has-vote-{has_vote}.json").read_text()
-    encode = Presence.encode
+    encode = PublishedServerInfo.encode
     with serving(primary_is_master=True) as history:
         primary, secondary, _ = history.nodes
-        own = primary.node.store.own
+        own = primary.node.store.local
         for old, new in zip(json.loads(presence)["servers"], own.servers, strict=True):
             presence = presence.replace(old, new)
         primary.stop()
         wait(history, 2)
         assert secondary.may_serve
         monkeypatch.setattr(
-            Presence, "encode", lambda e: presence.encode() if e.server == own.server else encode(e)
+            PublishedServerInfo,
+            "encode",
+            lambda e: presence.encode() if e.server == own.server else encode(e),
         )
         start(primary)
         wait(history, 5)

@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 from fakeserver import FakeTriad
-from fakeserver.runtime.state_lines import FORMAT, StateRefused, encode_line, read_line
-from fakeserver.runtime.storage import Storage, cluster_of
+from fakeserver.runtime.state_lines import FORMAT, InvalidStateError, decode_line, encode_line
+from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palclient import Client, SeatsTaken
 from tests.compat.releases import RELEASES, STORED
 
@@ -26,7 +26,9 @@ def folder(tmp_path):
 
 def load(folder, cluster=None):
     """Read the state as a node does after a reboot."""
-    storage = Storage(folder, cluster=cluster or cluster_of(folder), boot="next", fsync=True)
+    storage = NodeStorage(
+        folder, cluster=cluster or read_cluster_id(folder), boot="next", fsync=True
+    )
     with closing(storage):
         return storage.load()
 
@@ -39,7 +41,7 @@ def contents(folder):
 def change_header(path, **members):
     """Change the first line of a file, with a valid checksum."""
     first, *rest = path.read_bytes().splitlines(keepends=True)
-    path.write_bytes(b"".join([encode_line(read_line(first) | members), *rest]))
+    path.write_bytes(b"".join([encode_line(decode_line(first) | members), *rest]))
 
 
 @pytest.mark.parametrize("commit", RELEASES)
@@ -126,7 +128,7 @@ def test_a_log_that_was_not_flushed_before_a_reboot_stays_known_as_one(folder):
 def assert_refused(folder, reason, cluster=None):
     """The state is refused, and stays as it is."""
     before = contents(folder)
-    with pytest.raises(StateRefused, match=reason):
+    with pytest.raises(InvalidStateError, match=reason):
         load(folder, cluster)
     assert contents(folder) == before
 

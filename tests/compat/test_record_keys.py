@@ -22,27 +22,27 @@ from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
 from palserver.config import etcd_mode, settings
 from palserver.config.changes import comparison, config_history, license_diff
-from palserver.config.changes.impact import Use
+from palserver.config.changes.impact import ClientUsage
 from palserver.config.files import license_paths, options_tracker
-from palserver.config.files.tls import Certificate
+from palserver.config.files.tls import CertificateSummary
 from palserver.config.split_brain import server_history
-from palserver.events.event import Event, Query
+from palserver.events.event import AuditEvent, EventQuery
 from palserver.history import groups
-from palserver.history.report import Report
-from palserver.history.usage_counter import Row
+from palserver.history.report import HistoryReport
+from palserver.history.usage_counter import UsageRow
 from palserver.model import requests, seats
 from palserver.model.alerts import Alert
-from palserver.model.clock_trust import Epochs, SavedClock
+from palserver.model.clock_trust import ClockOffsets, SavedClockState
 from palserver.model.roles import ROLES
 from palserver.node import admin_commands
 from palserver.node.monitors import reread_warnings
 from palserver.state_dir import admin_channel
-from palserver.state_dir.password import Password
+from palserver.state_dir.password import PasswordHash
 from palserver.triad import health_exchange, prefix
 from palserver.triad.admin import commands as triad_administration
 from palserver.triad.admin import relay
 from palserver.triad.election import session
-from palserver.triad.election.roster import Presence
+from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.history import backup, collector
 from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint
@@ -54,34 +54,34 @@ from tests.compat.words import texts_in
 # Classes whose field names become the keys of a JSON object.
 OBJECT_KEYS = {
     # Files in the state directory
-    SavedClock: "wall_s trusted_s doubted_until_s",
-    Password: "version serial n r p salt hash",
-    server_history.ServerMemory: (
+    SavedClockState: "wall_s trusted_s doubted_until_s",
+    PasswordHash: "version serial n r p salt hash",
+    server_history.ServerHistory: (
         "lines former only_as_triad own_addresses cluster term awaited dismissed"
     ),
-    comparison.Served: (
+    comparison.ConfigSummary: (
         "pools signers rules certificates access_keys servers closed licenses left_out shared"
         " terms unserved has_foreign_certificate allows_plain"
     ),
-    Use: "held has_plain_clients recent_triad",
+    ClientUsage: "held has_plain_clients recent_triad",
     # The license lines under "terms" in served.json
     FeatureLine: "kind name vendor version expiry count from_version attributes line superseded_by",
     PackageLine: "name vendor version components attributes line",
     ServerLine: "host hostid port primary_is_master heartbeat_interval_s key line",
     VendorLine: "name path options port line",
     # Values in etcd
-    Presence: (
+    PublishedServerInfo: (
         "server name servers alphabetical primary_is_master digests served_digests history"
         " is_ready has_vote brings awaits"
     ),
-    lineage.TableMeta: (
+    lineage.SeatTableMetadata: (
         "schema cluster founded_s history forgotten servers repaired_s merged_s masters"
     ),
-    Epochs: "wall_s trusted_s",
+    ClockOffsets: "wall_s trusted_s",
     # Admin commands and their output, and /v1/status
-    Event: "at_us kind feature user host address seats detail",
-    Query: "user feature kinds since_us before_us limit",
-    Report: "since until features users days missing groups",
+    AuditEvent: "at_us kind feature user host address seats detail",
+    EventQuery: "user feature kinds since_us before_us limit",
+    HistoryReport: "since until features users days missing groups",
     Alert: "kind text",
     # The fake's files and peer messages
     SaveBallot: "cluster term voted_for incarnation may_lack_records",
@@ -89,30 +89,30 @@ OBJECT_KEYS = {
     peer_messages.Heartbeat: (
         "sender cluster term sent_at leading master master_term hears configuration"
     ),
-    peer_messages.HeartbeatReply: "sender cluster term sent_at accepted op",
-    peer_messages.VoteAsk: "sender cluster term asked_term has_history",
-    peer_messages.VoteReply: (
+    peer_messages.HeartbeatResponse: "sender cluster term sent_at accepted op",
+    peer_messages.VoteRequest: "sender cluster term asked_term has_history",
+    peer_messages.VoteResponse: (
         "sender cluster term asked_term granted early retry_s has_history lineage"
     ),
-    peer_messages.Append: "sender cluster term sent_at base_op op records lineage",
-    peer_messages.AppendReply: "sender cluster term sent_at accepted op",
-    peer_messages.TableAsk: "sender cluster term number since start has newer",
-    peer_messages.TableReply: "sender cluster term accepted number start total records lineage",
-    peer_messages.Transfer: "sender cluster term lineage",
-    peer_messages.TransferReply: "sender cluster term accepted",
+    peer_messages.AppendRequest: "sender cluster term sent_at base_op op records lineage",
+    peer_messages.AppendResponse: "sender cluster term sent_at accepted op",
+    peer_messages.TableChunkRequest: "sender cluster term number since start has newer",
+    peer_messages.TableChunkResponse: "sender cluster term accepted number start total records lineage",
+    peer_messages.HandoverRequest: "sender cluster term lineage",
+    peer_messages.HandoverResponse: "sender cluster term accepted",
 }
 
 # Named tuples that become JSON arrays. Only their order and length are stored, so a field may be
 # renamed here and in its class, as long as it keeps its position.
 ARRAY_FIELDS = {
-    server_history.Line: "address machine",
-    comparison.Seats: "seats version from_s until_s",
-    comparison.Held: "feature version checkouts holders",
-    Certificate: "from_s until_s names digest sides issuer has_intermediate",
+    server_history.ServerIdentity: "address machine",
+    comparison.LicenseLineSummary: "seats version from_s until_s",
+    comparison.FeatureCheckouts: "feature version checkouts holders",
+    CertificateSummary: "from_s until_s names digest sides issuer has_intermediate",
     lineage.WriteId: "term writes token op is_repair",
     Checkpoint: "number revision",
-    Row: "day feature user peak limit seat_s checkouts denials no_seat queued",
-    seats.Version: "term op",
+    UsageRow: "day feature user peak limit seat_s checkouts denials no_seat queued",
+    seats.RecordVersion: "term op",
 }
 
 # Keys and command names that a module spells out as string literals.
@@ -146,28 +146,28 @@ LITERAL_KEYS = {
 # Pairs of a constant and its released value.
 CONSTANTS = [
     # Keys in etcd
-    (prefix.ROOT, "/palserver/"),
-    (session.SERVERS, "live/servers/"),
-    (session.JOINED, "live/joined/"),
-    (session.MASTER, "live/master"),
-    (session.RELEASED, "live/released"),
-    (session.LATE_RENEWAL, "live/revived"),
-    (clock_exchange.CLOCKS, "live/clocks/"),
-    (health_exchange.CONDITIONS, "live/conditions/"),
-    (relay.ASKED, "live/asked/"),
-    (relay.ANSWERS, "answers/"),
-    (lineage.LAST_WRITE, "table/mark"),
-    (lineage.META, "table/meta"),
-    (lineage.SIZE, "table/size"),
-    (rows.HELD, "table/held/"),
-    (rows.DEAD, "table/dead/"),
-    (backup.SERVER, "server"),
+    (prefix.ROOT_PREFIX, "/palserver/"),
+    (session.SERVERS_PREFIX, "live/servers/"),
+    (session.JOINED_PREFIX, "live/joined/"),
+    (session.MASTER_KEY, "live/master"),
+    (session.RELEASED_KEY, "live/released"),
+    (session.LATE_RENEWAL_KEY, "live/revived"),
+    (clock_exchange.CLOCKS_PREFIX, "live/clocks/"),
+    (health_exchange.HEALTH_PREFIX, "live/conditions/"),
+    (relay.REQUESTS_PREFIX, "live/asked/"),
+    (relay.RESPONSES_PREFIX, "answers/"),
+    (lineage.LAST_WRITE_KEY, "table/mark"),
+    (lineage.META_KEY, "table/meta"),
+    (lineage.WRITE_SIZE_KEY, "table/size"),
+    (rows.HELD_PREFIX, "table/held/"),
+    (rows.RETIRED_PREFIX, "table/dead/"),
+    (backup.SERVER_KEY, "server"),
     (divergence_monitor.CHECKPOINTS, "checkpoints/"),
     # Others
     (divergence_monitor.STATE_FILE, "checkpoints.json"),
-    (admin_channel.NAME, "admin.json"),
+    (admin_channel.ADMIN_FILE, "admin.json"),
     (reread_warnings.DENIED_NAME, "denied.json"),
-    (requests.ADDRESS_MEMBER, "_address"),
+    (requests.ADDRESS_KEY, "_address"),
     (ROLES, ("primary", "secondary", "tertiary")),
 ]
 
@@ -209,7 +209,7 @@ def test_a_constant_keeps_its_value(value, released):
 
 def test_palserver_ini_keeps_its_keys():
     """They are derived from the field names of ``Settings``."""
-    assert set(settings.KEYS) == set(INI_KEYS.split())
+    assert set(settings.INI_KEYS) == set(INI_KEYS.split())
 
 
 def test_every_peer_message_is_listed_and_keeps_its_kind():

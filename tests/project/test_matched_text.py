@@ -66,7 +66,7 @@ def test_the_client_recognizes_the_servers_refusals():
     texts = [PROBLEMS[name].title for name in ("no-quorum", "electing")]
     for quorum, master in ((False, None), (True, None), (True, Role.PRIMARY)):
         hint = MasterHint(quorum=quorum, master=master, master_term=1, retry_s=1)
-        texts.append(hint.refuse_without_master().body["detail"])
+        texts.append(hint.no_master_response().body["detail"])
     assert not [text for text in texts if error_messages.has_specific_cause(text)]
 
 

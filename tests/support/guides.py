@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from contextlib import closing
 
-from fakeserver.http.ports import CAN_RESERVE, Port
+from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.console import Visitor
 from tests.support.processes import LIMIT_S, wait_until
@@ -45,7 +45,7 @@ class Reader:
         self.server = self.unit = None
 
     def _find_port(self):
-        reserved = self._stack.enter_context(closing(Port(HOST, 0)))
+        reserved = self._stack.enter_context(closing(ReservedPort(HOST, 0)))
         port = reserved.address[1]
         if not CAN_RESERVE:
             reserved.close()

@@ -11,7 +11,7 @@ import uuid
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from fakeserver.http.ports import CAN_RESERVE, Port
+from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from tests.support import forkserver
 from tests.support.ports import free_ports
 from tests.support.processes import LIMIT_S, clean_environment, wait_until
@@ -124,7 +124,7 @@ class PalServer(Wire):
     """
 
     def __init__(self, folder):
-        self._reserved = Port(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
+        self._reserved = ReservedPort(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
         super().__init__(self._reserved.address[1])
         if not CAN_RESERVE:
             self._reserved.close()

@@ -36,9 +36,9 @@ from fakeserver.model.events import (
 )
 from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
-from fakeserver.model.roles import OTHER_ROLES
-from fakeserver.model.table_log import LogEntry, TableLog
-from fakeserver.node.node import Node
+from fakeserver.model.roles import PEER_ROLES
+from fakeserver.model.table_log import LogEntry, TableLogReplayer
+from fakeserver.node.node import NodeStateMachine
 from palserver.model.requests import ClientCall, Request, Status
 from palserver.model.roles import Role
 
@@ -60,17 +60,17 @@ class Host:
 
     config: FakeNodeConfig
     disk: DiskImage = field(default_factory=DiskImage)
-    log: TableLog = field(default_factory=TableLog)
-    node: Node | None = None
+    log: TableLogReplayer = field(default_factory=TableLogReplayer)
+    node: NodeStateMachine | None = None
     start_count: int = 0
     paused: bool = False
     rate: float = 1.0
     backlog: list[Callable[[], None]] = field(default_factory=list)
 
 
-def log_of(disk: DiskImage) -> TableLog:
+def log_of(disk: DiskImage) -> TableLogReplayer:
     """Return the log of a node that starts from this disk."""
-    log = TableLog()
+    log = TableLogReplayer()
     log.apply(AppendRecords(records=disk.records, lineage=disk.lineage))
     return log
 
@@ -134,7 +134,7 @@ class VirtualTriad:
         """Start nodes from the contents of their disks."""
         for role in roles:
             host = self.hosts[role]
-            host.node = Node(host.config, host.disk, self.clock(role))
+            host.node = NodeStateMachine(host.config, host.disk, self.clock(role))
             host.start_count += 1
             host.paused = False
             host.backlog.clear()
@@ -172,7 +172,7 @@ class VirtualTriad:
 
     def isolate(self, role: Role) -> None:
         """Cut both links of a node."""
-        for other in OTHER_ROLES[role]:
+        for other in PEER_ROLES[role]:
             self.cut(role, other)
 
     def heal(self) -> None:
@@ -254,7 +254,7 @@ class VirtualTriad:
         """Return a node's status."""
         return dict(self.answers[self.ask(role, Status())].body)
 
-    def node(self, role: Role) -> Node:
+    def node(self, role: Role) -> NodeStateMachine:
         """Return the running node."""
         node = self.hosts[role].node
         assert node is not None, f"the {role.value} is down"
@@ -270,7 +270,7 @@ class VirtualTriad:
         """Schedule an action."""
         heapq.heappush(self._agenda, (self.now + delay_s, next(self._order), do))
 
-    def _would_serve(self, role: Role, node: Node) -> bool:
+    def _would_serve(self, role: Role, node: NodeStateMachine) -> bool:
         replica = node._replica
         return (
             replica.state in {ReplicaState.SERVING, ReplicaState.DRAINING}

@@ -14,39 +14,39 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from palserver.config.changes.comparison import Held, Served
-from palserver.config.changes.impact import Use, judge_change
-from palserver.config.settings import Settings, without_folders
-from palserver.config.split_brain.startup_gate import Others
+from palserver.config.changes.comparison import ConfigSummary, FeatureCheckouts
+from palserver.config.changes.impact import ClientUsage, assess_change
+from palserver.config.settings import Settings, strip_directories
+from palserver.config.split_brain.startup_gate import PreviousServerGroups
 from palserver.model.alerts import Alert
 from palserver.model.timing import HOUR_S
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "served.json"
-VERSION = 1
+CONFIG_HISTORY_FILE = "served.json"
+FORMAT_VERSION = 1
 
-WARNED_S = 24 * HOUR_S
+WARNING_DURATION_S = 24 * HOUR_S
 """How long a server warns that clients must be changed, for example after it got a new name.
 
 The warning ends by time, since the server cannot see whether the clients were changed.
 """
 
-UNCONFIRMED_LIMIT = 3
+MAX_UNCONFIRMED = 3
 
-CONFIRM = "If this is meant, `palserver reread --force` ends this warning."
+DISMISS_ADVICE = "If this is meant, `palserver reread --force` ends this warning."
 
 _DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
-class Earlier(NamedTuple):
+class ConfigSnapshot(NamedTuple):
     """A summary of the files that a server served until ``until_s``, and of who held seats then."""
 
-    served: Served
-    use: Use
+    config: ConfigSummary
+    usage: ClientUsage
     until_s: float = 0.0
 
 
-class ServedMemory:
+class ConfigHistory:
     """Reads and writes ``served.json``, the summary of the files that a server last served. Blocks.
 
     Attributes:
@@ -59,10 +59,10 @@ class ServedMemory:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / NAME
+        self._path = folder / CONFIG_HISTORY_FILE
         self._stored = ""
-        self.last: Earlier | None = None
-        self.unconfirmed: list[Earlier] = []
+        self.last: ConfigSnapshot | None = None
+        self.unconfirmed: list[ConfigSnapshot] = []
         self._triad = ""
         self._alone_since_s = 0.0
         with suppress(*_DAMAGE):
@@ -79,12 +79,16 @@ class ServedMemory:
         The result is also empty once the server has run as a single server for a day. By then its
         clients are assumed to have been redirected from the triad's names.
         """
-        if self.last and _is_triad(self.last.served):
-            return self.last.served.servers
-        return self._triad if wall_s < self._alone_since_s + WARNED_S else ""
+        if self.last and _is_triad(self.last.config):
+            return self.last.config.servers
+        return self._triad if wall_s < self._alone_since_s + WARNING_DURATION_S else ""
 
     def alerts(
-        self, change: Earlier | None, served: Served, settings: Settings, wall_s: float
+        self,
+        change: ConfigSnapshot | None,
+        served: ConfigSummary,
+        settings: Settings,
+        wall_s: float,
     ) -> list[Alert]:
         """Return warnings if a change of the server's files has cost seats or locked out clients.
 
@@ -98,13 +102,15 @@ class ServedMemory:
             wall_s: The present time, in seconds since 1970.
         """
         texts = [
-            f"{without_folders(text, settings)} {CONFIRM}"
+            f"{strip_directories(text, settings)} {DISMISS_ADVICE}"
             for each in self._with(change, served, wall_s)
             for text in _list_warnings(each, served, wall_s)
         ]
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
-    def note(self, change: Earlier | None, served: Served, use: Use, wall_s: float) -> None:
+    def record(
+        self, change: ConfigSnapshot | None, served: ConfigSummary, use: ClientUsage, wall_s: float
+    ) -> None:
         """Write to ``served.json`` a summary of the ``served`` files, and of their present ``use``.
 
         If the server's files were just replaced, ``change`` is a summary of the old files. That
@@ -113,13 +119,13 @@ class ServedMemory:
         """
         earlier = self._with(change, served, wall_s)
         warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
-        self.unconfirmed = warned[-UNCONFIRMED_LIMIT:]
-        if self.last and _is_triad(self.last.served) and not _is_triad(served):
-            self._triad = self.last.served.servers
+        self.unconfirmed = warned[-MAX_UNCONFIRMED:]
+        if self.last and _is_triad(self.last.config) and not _is_triad(served):
+            self._triad = self.last.config.servers
             self._alone_since_s = wall_s
-        self.last = Earlier(served, use)
+        self.last = ConfigSnapshot(served, use)
         members = {
-            "version": VERSION,
+            "version": FORMAT_VERSION,
             "last": _as_json(self.last),
             "unconfirmed": list(map(_as_json, self.unconfirmed)),
             "triad": self._triad,
@@ -130,7 +136,9 @@ class ServedMemory:
                 write_json(self._path, members)
                 self._stored = text
 
-    def _with(self, change: Earlier | None, served: Served, wall_s: float) -> list[Earlier]:
+    def _with(
+        self, change: ConfigSnapshot | None, served: ConfigSummary, wall_s: float
+    ) -> list[ConfigSnapshot]:
         """Return the summaries of earlier files to compare with the ``served`` files, for warnings.
 
         The list has the stored summaries that caused a warning before. It ends with ``change``, the
@@ -138,40 +146,44 @@ class ServedMemory:
         """
         if change is None:
             return self.unconfirmed
-        change = change._replace(use=change.use._replace(recent_triad=self.recent_triad(wall_s)))
-        recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNED_S]
-        if any(_is_same(each.served, served, wall_s) for each in recent):
+        change = change._replace(
+            usage=change.usage._replace(recent_triad=self.recent_triad(wall_s))
+        )
+        recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNING_DURATION_S]
+        if any(_is_same(each.config, served, wall_s) for each in recent):
             # The administrator has put the earlier files back. The clients still fit those.
             change = change._replace(until_s=0.0)
         return [*self.unconfirmed, change]
 
 
-def _is_triad(served: Served) -> bool:
+def _is_triad(served: ConfigSummary) -> bool:
     return "," in served.servers
 
 
-def _is_same(one: Served, other: Served, wall_s: float) -> bool:
-    return not any(judge_change(one, other, Use(), Others(), wall_s))
+def _is_same(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> bool:
+    return not any(assess_change(one, other, ClientUsage(), PreviousServerGroups(), wall_s))
 
 
-def _list_warnings(earlier: Earlier, served: Served, wall_s: float) -> list[str]:
-    nameless = [Held(each.feature, each.version) for each in earlier.use.held]
-    use = earlier.use._replace(held=nameless)
-    found = judge_change(earlier.served, served, use, Others(), wall_s)
+def _list_warnings(earlier: ConfigSnapshot, served: ConfigSummary, wall_s: float) -> list[str]:
+    nameless = [FeatureCheckouts(each.feature, each.version) for each in earlier.usage.held]
+    use = earlier.usage._replace(held=nameless)
+    found = assess_change(earlier.config, served, use, PreviousServerGroups(), wall_s)
     texts = [
         f"A reread would refuse the files of this start. {problem}" for problem in found.problems
     ]
-    return texts + (found.warnings if wall_s < earlier.until_s + WARNED_S else [])
+    return texts + (found.warnings if wall_s < earlier.until_s + WARNING_DURATION_S else [])
 
 
-def _as_json(earlier: Earlier) -> dict[str, object]:
-    return {"served": asdict(earlier.served), **earlier.use._asdict(), "until_s": earlier.until_s}
+def _as_json(earlier: ConfigSnapshot) -> dict[str, object]:
+    return {"served": asdict(earlier.config), **earlier.usage._asdict(), "until_s": earlier.until_s}
 
 
-def _read_earlier(members: Mapping[str, Any]) -> Earlier:
-    served = Served.from_json(members["served"])
-    held = list(map(Held._make, members["held"]))
-    use = Use(held, bool(members["has_plain_clients"]), str(members.get("recent_triad", "")))
+def _read_earlier(members: Mapping[str, Any]) -> ConfigSnapshot:
+    served = ConfigSummary.from_json(members["served"])
+    held = list(map(FeatureCheckouts._make, members["held"]))
+    use = ClientUsage(
+        held, bool(members["has_plain_clients"]), str(members.get("recent_triad", ""))
+    )
     # A value of a wrong type must raise here, where it cannot keep the server from starting.
-    judge_change(served, served, use, Others(), 0.0)
-    return Earlier(served, use, float(members["until_s"]))
+    assess_change(served, served, use, PreviousServerGroups(), 0.0)
+    return ConfigSnapshot(served, use, float(members["until_s"]))

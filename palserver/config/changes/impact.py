@@ -1,6 +1,6 @@
 """Say what new files do to seats and to clients, for ``check``, ``reread`` and a start. No I/O.
 
-All three call `judge_change`, and differ only in what they do with its result:
+All three call `assess_change`, and differ only in what they do with its result:
 
     result     reread                  start                     check
     changes    prints and logs them    logs them                 prints them
@@ -14,13 +14,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from palserver.config.changes.comparison import Comparison, Held, Served, compare
-from palserver.config.split_brain.startup_gate import Others, Status
-from palserver.model.addresses import is_among
-from palserver.model.alerts import some_of
+from palserver.config.changes.comparison import (
+    ConfigComparison,
+    ConfigSummary,
+    FeatureCheckouts,
+    compare_configs,
+)
+from palserver.config.split_brain.startup_gate import PreviousServerGroups, ServerStatus
+from palserver.model.addresses import matches_any_server
+from palserver.model.alerts import abbreviate_names
 
 
-class Use(NamedTuple):
+class ClientUsage(NamedTuple):
     """Who uses a server at present, so that it can tell whom a change of its files would affect.
 
     Attributes:
@@ -31,12 +36,12 @@ class Use(NamedTuple):
             server has since become a single server, clients may still have that SERVERNAME.
     """
 
-    held: Sequence[Held] = ()
+    held: Sequence[FeatureCheckouts] = ()
     has_plain_clients: bool = False
     recent_triad: str = ""
 
 
-class Judgment(NamedTuple):
+class ChangeImpact(NamedTuple):
     """What a server's new license, options or certificates do, in sentences to print.
 
     Attributes:
@@ -50,12 +55,16 @@ class Judgment(NamedTuple):
     changes: list[str]
     problems: list[str]
     warnings: list[str]
-    hold: str = ""
+    blocked_reason: str = ""
 
 
-def judge_change(
-    before: Served | None, after: Served, use: Use, others: Others, wall_s: float
-) -> Judgment:
+def assess_change(
+    before: ConfigSummary | None,
+    after: ConfigSummary,
+    usage: ClientUsage,
+    previous_servers: PreviousServerGroups,
+    wall_s: float,
+) -> ChangeImpact:
     """Say what a server's new license, options or certificates do to seats and to clients.
 
     Args:
@@ -65,24 +74,28 @@ def judge_change(
         others: The present status of the former servers.
         wall_s: The present time, in seconds since 1970.
     """
-    changes, problems = compare(before, after, use.held, wall_s) if before else Comparison([], [])
+    changes, problems = (
+        compare_configs(before, after, usage.held, wall_s) if before else ConfigComparison([], [])
+    )
     warnings = []
     if before:
-        warnings = [*_new_names(before, after, use), *_new_transport(before, after, use)]
+        warnings = [*_new_names(before, after, usage), *_new_transport(before, after, usage)]
     warnings += [
         f"{each.node} has had the same seats as this server, and still runs with another license."
         " If this server has the right license, run `palserver service --uninstall` there."
         " Otherwise put the right license back here, and restart."
-        for each in (*others.starting, *others.idle)
+        for each in (*previous_servers.starting, *previous_servers.idle)
     ]
-    if others.competing:
-        warnings.append(explain_competition(others.competing))
-    return Judgment(changes, problems, warnings, explain_hold(others.serving))
+    if previous_servers.competing:
+        warnings.append(format_split_brain_warning(previous_servers.competing))
+    return ChangeImpact(
+        changes, problems, warnings, format_blocked_reason(previous_servers.blocking)
+    )
 
 
-def explain_competition(servers: Sequence[Status]) -> str:
+def format_split_brain_warning(servers: Sequence[ServerStatus]) -> str:
     """Warn that these former servers grant the same seats, although this server no longer waits."""
-    names = some_of(sorted({each.node for each in servers}))
+    names = abbreviate_names(sorted({each.node for each in servers}))
     return (
         f"The seats of this server are also served by {names}, so they can be granted twice. Run"
         " `palserver service --uninstall` on each retired machine. If both sides have their own"
@@ -90,11 +103,11 @@ def explain_competition(servers: Sequence[Status]) -> str:
     )
 
 
-def explain_hold(servers: Sequence[Status]) -> str:
+def format_blocked_reason(servers: Sequence[ServerStatus]) -> str:
     """Say why a server grants no seat while these former servers run; empty if there are none."""
     if not servers:
         return ""
-    names = some_of(sorted({each.node for each in servers}))
+    names = abbreviate_names(sorted({each.node for each in servers}))
     serves = "still serves" if any(each.master for each in servers) else "is about to serve"
     is_triad = len(servers[0].triad) > 1
     who = f"The triad of {names}" if is_triad else names
@@ -108,7 +121,7 @@ def explain_hold(servers: Sequence[Status]) -> str:
     return text if is_triad else text + both
 
 
-def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
+def _new_names(before: ConfigSummary, after: ConfigSummary, use: ClientUsage) -> Iterator[str]:
     """Warn if the new license gives the primary or secondary a name that clients do not know.
 
     Running programs would lose their seats as soon as that server is master.
@@ -118,9 +131,9 @@ def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
     known = [*old, *use.recent_triad.split(",")] if len(old) == 1 and use.recent_triad else old
     # A single server that grows to three needs a new name as its secondary.
     places = zip(("primary", "secondary")[: len(old)], new, strict=False)
-    unknown = {role: name for role, name in places if not is_among(name, known)}
+    unknown = {role: name for role, name in places if not matches_any_server(name, known)}
     # A swap with the tertiary is no remedy if another new name could then become master.
-    can_swap = len(unknown) == 1 and is_among(new[-1], known)
+    can_swap = len(unknown) == 1 and matches_any_server(new[-1], known)
     swap = " Or make that machine the tertiary, which is never master." if can_swap else ""
     for role, name in unknown.items():
         if len(new) == 1:
@@ -136,7 +149,7 @@ def _new_names(before: Served, after: Served, use: Use) -> Iterator[str]:
             )
 
 
-def _new_transport(before: Served, after: Served, use: Use) -> Iterator[str]:
+def _new_transport(before: ConfigSummary, after: ConfigSummary, use: ClientUsage) -> Iterator[str]:
     """Warn if turning TLS on or off, or dropping ``--allow-plain``, locks some clients out."""
     had_tls = "TLS" in before.certificates
     has_tls = "TLS" in after.certificates

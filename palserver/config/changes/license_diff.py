@@ -16,27 +16,27 @@ from palclient.licenses.file.server_lines import ServerLine, VendorLine
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
-Line = Mapping[str, str]
+LineFields = Mapping[str, str]
 """The content of one license line: the value of each keyword, or "" for a keyword without one."""
 
-Terms = Mapping[str, Sequence[Line]]
+LinesBySubject = Mapping[str, Sequence[LineFields]]
 """License lines, grouped under the name of their feature or under a label such as ``SERVER 1``."""
 
-SEATS_AND_DATES = frozenset({"kind", "version", "count", "expiry", "START"})
+SEAT_AND_DATE_FIELDS = frozenset({"kind", "version", "count", "expiry", "START"})
 
 # Members of a line that are not compared: line numbers, members that only repeat the keywords, and
 # signatures. A signature changes with every edit, and `changes` compares its key.
 _NO_TERMS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
 _KEYWORDS = {"heartbeat_interval_s": "HEARTBEAT_INTERVAL", "primary_is_master": "PRIMARY_IS_MASTER"}
 
-COMPARED_LIMIT = 20
+MAX_COMPARED_LINES = 20
 """The most changed license lines of one feature that a reread describes one by one.
 
 Each is compared with as many old lines, so the work grows with the square of this number.
 """
 
 
-def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:
+def group_line_fields(joined: LicenseFile) -> dict[str, list[LineFields]]:
     """Return the keywords and values of each license line, grouped by the line's subject.
 
     A subject is the name of a feature, or a label such as ``SERVER 1``.
@@ -49,13 +49,13 @@ def list_terms(joined: LicenseFile) -> dict[str, list[Line]]:
         *((f"PACKAGE {line.name}", line) for line in joined.packages),
         *((line.name, line) for line in joined.features),
     ]
-    terms: dict[str, list[Line]] = {}
+    terms: dict[str, list[LineFields]] = {}
     for subject, line in lines:
         terms.setdefault(subject, []).append(_read_terms(line))
     return terms
 
 
-def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Line:
+def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> LineFields:
     members = [(_KEYWORDS.get(e.name, e.name), getattr(line, e.name)) for e in fields(line)]
     # Of a repeated keyword the first counts.
     members += dict(reversed(getattr(line, "attributes", ()))).items()
@@ -66,7 +66,9 @@ def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> Li
     }
 
 
-def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -> Iterator[str]:
+def describe_line_changes(
+    subject: str, old: LinesBySubject, new: LinesBySubject, already_reported: Collection[str]
+) -> Iterator[str]:
     """Yield a sentence for each changed license line of a ``subject``, such as a feature.
 
     For example: "F: the new line lacks BORROW=48." Each line that only ``new`` has is compared with
@@ -77,27 +79,29 @@ def compare_terms(subject: str, old: Terms, new: Terms, told: Collection[str]) -
     added = [line for line in after if line not in before]
     gone = [line for line in before if line not in after]
     if not before:
-        yield from [] if told else [f"{subject}: a new line."]
+        yield from [] if already_reported else [f"{subject}: a new line."]
         return
-    for line in added[:COMPARED_LIMIT]:
+    for line in added[:MAX_COMPARED_LINES]:
         # Compared with an add-on, a renewal that lacks the terms of its order would look complete.
         same_kind = [each for each in gone or before if each.get("kind") == line.get("kind")]
-        like = (same_kind or gone or before)[-COMPARED_LIMIT:]
-        if words := min((list(_list_differences(each, line, told)) for each in like), key=len):
+        like = (same_kind or gone or before)[-MAX_COMPARED_LINES:]
+        if words := min(
+            (list(_list_differences(each, line, already_reported)) for each in like), key=len
+        ):
             yield escape_unprintable(
                 f"{subject}: the {'new' if gone else 'added'} line {'; '.join(words)}."
             )
-    if len(added) > COMPARED_LIMIT:
-        yield f"{subject}: {len(added) - COMPARED_LIMIT} more new lines."
-    if (fewer := len(gone) - len(added)) > 0 and not told:
+    if len(added) > MAX_COMPARED_LINES:
+        yield f"{subject}: {len(added) - MAX_COMPARED_LINES} more new lines."
+    if (fewer := len(gone) - len(added)) > 0 and not already_reported:
         yield f"{subject}: {fewer} line{'s' * (fewer != 1)} gone."
 
 
-def _list_differences(old: Line, new: Line, told: Collection[str]) -> Iterator[str]:
+def _list_differences(old: LineFields, new: LineFields, told: Collection[str]) -> Iterator[str]:
     def quote(value: str) -> str:
         return f'"{value}"' if " " in value else value
 
-    def show(line: Line, name: str) -> str:
+    def show(line: LineFields, name: str) -> str:
         return f"{name}{'=' if name.isupper() else ' '}{quote(line[name])}" if line[name] else name
 
     for name in sorted({*old, *new}.difference(told)):

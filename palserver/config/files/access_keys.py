@@ -15,7 +15,7 @@ from palclient.text.decoding import decode_chunks, make_line_error, split_text
 from palclient.text.source import FileFormatSpec, read_source
 from palserver.config.settings import Settings
 from palserver.model.alerts import Alert
-from palserver.wire.guard import digest_key
+from palserver.wire.guard import hash_access_key
 
 _FILE = FileFormatSpec(
     content="access keys", limit_bytes=1 << 20, error=ConfigError, save_as="UTF-8"
@@ -66,13 +66,13 @@ def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
             warnings.append(f"{path}, line {number}: {doubt}")
         else:
             register_secret(key)
-        keys.add(digest_key(key.encode()))
+        keys.add(hash_access_key(key.encode()))
     if not keys:
         raise ConfigError(f"{path} has no access key.", path=str(path), advice=_ADVICE)
     return frozenset(keys), warnings
 
 
-def key_alerts(settings: Settings) -> list[Alert]:
+def check_access_key_exposure(settings: Settings) -> list[Alert]:
     """Warn if clients can send their access keys without TLS.
 
     A server with ``--trusted-proxy`` gets no warning, since that proxy is expected to provide TLS.

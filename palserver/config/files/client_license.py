@@ -21,7 +21,7 @@ from palclient.text.diagnostics import DiagnosticLog, Token
 _is_plain = re.compile(r"[!-\[\]-~]*").fullmatch  # ASCII without blanks and backslashes
 
 
-def write_client_text(served: LicenseFile, today: date) -> str:
+def format_client_license(served: LicenseFile, today: date) -> str:
     """Return the license text that a server sends to clients that check signatures.
 
     It has the SERVER lines, the vendors' names, and the package and feature lines of ``served``.

@@ -8,16 +8,18 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.site_files import list_licenses
-from palserver.config.files.loader import Files
+from palserver.config.files.loader import LoadedFiles
 
 
-def fingerprint(*known: Files) -> object:
+def fingerprint_files(*known: LoadedFiles) -> object:
     """Return a value that changes when one of a server's files is edited, added or removed.
 
     Each argument is a result of `read_files`, and names the files and license folders to watch. The
     value is made of their paths, sizes and times. Blocks, but reads no file's content.
     """
-    paths = {str(path) for files in known for path in (*files.paths, *files.settings.paths())}
+    paths = {
+        str(path) for files in known for path in (*files.implicit_paths, *files.settings.paths())
+    }
     licenses = {path for files in known for path in files.settings.licenses}
     for folder in filter(os.path.isdir, licenses):
         with suppress(ConfigError):

@@ -15,25 +15,27 @@ from palclient.licenses.site_files import list_licenses
 from palserver.config.settings import Settings
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "licenses.json"
-VERSION = 1
+LICENSE_PATHS_FILE = "licenses.json"
+FORMAT_VERSION = 1
 
 
-def note_served(folder: Path, paths: Collection[str]) -> None:
+def save_license_paths(folder: Path, paths: Collection[str]) -> None:
     """Store the paths of the served license files in a state folder. A failed write is ignored."""
-    if {*paths} != read_served(folder):
+    if {*paths} != read_license_paths(folder):
         with suppress(OSError):
-            write_json(folder / NAME, {"version": VERSION, "licenses": sorted(paths)})
+            write_json(
+                folder / LICENSE_PATHS_FILE, {"version": FORMAT_VERSION, "licenses": sorted(paths)}
+            )
 
 
-def find_served(settings: Settings) -> list[Path]:
+def find_last_good_licenses(settings: Settings) -> list[Path]:
     """Return the paths of the license files that the server last served, from ``licenses.json``.
 
     Files that were put into a license folder since then are thus left out. The list is empty if a
     remembered file is gone from its folder, or if ``--license`` now names other files. Raises
     ConfigError.
     """
-    served = read_served(settings.state_dir)
+    served = read_license_paths(settings.state_dir)
     found = []
     for path in map(str, settings.licenses):
         is_folder = os.path.isdir(path)  # noqa: PTH112 - that of Path may raise
@@ -41,11 +43,11 @@ def find_served(settings: Settings) -> list[Path]:
     return list(map(Path, found)) if served == {*found} else []
 
 
-def read_served(folder: Path) -> set[str]:
+def read_license_paths(folder: Path) -> set[str]:
     """Return the paths of the license files that were last in force, from the state folder.
 
     The set is empty if ``licenses.json`` is missing or damaged.
     """
     with suppress(OSError, ValueError, LookupError, TypeError):
-        return set(read_json(folder / NAME)["licenses"])
+        return set(read_json(folder / LICENSE_PATHS_FILE)["licenses"])
     return set()

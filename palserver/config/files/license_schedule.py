@@ -14,15 +14,15 @@ from datetime import UTC, datetime, time
 from palclient.licenses.active_lines import depends_on_date, list_change_dates, select_active_lines
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.overlapping_orders import find_signers
-from palserver.config.files.license_sources import Sources, utc_day
-from palserver.licensing.rules.pool_lines import licensed_lines
-from palserver.model.alerts import Pools, some_of
-from palserver.model.problems import utc_text
+from palserver.config.files.license_sources import LicenseSources, utc_day
+from palserver.licensing.rules.pool_lines import build_pool_lines
+from palserver.model.alerts import LinesByFeature, abbreviate_names
+from palserver.model.problems import format_utc
 from palserver.model.timing import LONG_AGO, NEVER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ComingLines:
+class LicenseSchedule:
     """The days on which other license lines will be served, as when a renewal starts.
 
     Times are in seconds since 1970.
@@ -38,34 +38,34 @@ class ComingLines:
 
     from_s: float = LONG_AGO
     until_s: float = NEVER
-    pools: Mapping[float, Pools] = field(default_factory=dict)
-    new_keys: Sequence[str] = ()
+    upcoming_pools: Mapping[float, LinesByFeature] = field(default_factory=dict)
+    key_change_warnings: Sequence[str] = ()
 
 
-def find_coming_lines(
-    sources: Sources, served: LicenseFile, wall_s: float, notice_s: float
-) -> ComingLines:
+def build_license_schedule(
+    sources: LicenseSources, served: LicenseFile, wall_s: float, warning_period_s: float
+) -> LicenseSchedule:
     """Return how the served license lines will change soon, for example when a renewal starts.
 
     ``wall_s`` is the present time, and ``notice_s`` is how many seconds to look ahead. ``sources``
     has all lines of the license files, and ``served`` has the lines that are served now.
     """
-    joined = sources.joined
+    joined = sources.merged_license
     if not depends_on_date(joined):
-        return ComingLines()
+        return LicenseSchedule()
     turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_change_dates(joined)]
     # The result changes on each of these days, and also ``notice_s`` before, when warnings begin.
-    marks = [*turns, *(each - notice_s for each in turns)]
+    marks = [*turns, *(each - warning_period_s for each in turns)]
     chosen = {
         turn: select_active_lines(joined, utc_day(turn), has_main=sources.main is not None)
         for turn in turns
-        if wall_s < turn <= wall_s + notice_s
+        if wall_s < turn <= wall_s + warning_period_s
     }
-    return ComingLines(
+    return LicenseSchedule(
         from_s=max((each for each in marks if each <= wall_s), default=LONG_AGO),
         until_s=min((each for each in marks if each > wall_s), default=NEVER),
-        pools={turn: licensed_lines(each) for turn, each in chosen.items()},
-        new_keys=tuple(_list_new_keys(served, chosen)),
+        upcoming_pools={turn: build_pool_lines(each) for turn, each in chosen.items()},
+        key_change_warnings=tuple(_list_new_keys(served, chosen)),
     )
 
 
@@ -77,6 +77,6 @@ def _list_new_keys(served: LicenseFile, chosen: Mapping[float, LicenseFile]) -> 
         known |= new
         if names := sorted({feature for feature, _ in new} & features):
             yield (
-                f"From {utc_text(turn)[:10]}, {some_of(names)} is signed with another key. Update"
+                f"From {format_utc(turn)[:10]}, {abbreviate_names(names)} is signed with another key. Update"
                 " the applications that check it before, or ask the publisher for the present key."
             )

@@ -27,27 +27,27 @@ from palclient.licenses.validation import (
     ValidationResult,
     validate_files,
 )
-from palserver.config.files.license_paths import read_served
-from palserver.config.host.machine import find_addresses, get_local_hostids
+from palserver.config.files.license_paths import read_license_paths
+from palserver.config.host.machine import get_local_hostids, resolve_listen_addresses
 from palserver.config.settings import Settings
-from palserver.licensing.checks.license_check import BAD_SIGNATURE, objection
-from palserver.model.alerts import some_of
+from palserver.licensing.checks.license_check import BAD_SIGNATURE, check_license_file
+from palserver.model.alerts import abbreviate_names
 
-ERRORS_SHOWN = 10
+MAX_ERRORS_SHOWN = 10
 
 
-class OtherServers(LicenseFileError):
+class ServerLineMismatchError(LicenseFileError):
     """Raised when a server's license files have different SERVER lines, and cannot be joined.
 
     The error's ``advice`` tells the administrator which files to remove. ``kept`` has the SERVER
     lines of the files that would remain.
     """
 
-    kept: Sequence[ServerLine] = ()
+    remaining_servers: Sequence[ServerLine] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sources:
+class LicenseSources:
     """The license files and the options file with all their lines, whether valid today or not.
 
     Attributes:
@@ -62,17 +62,17 @@ class Sources:
     licenses: Sequence[LicenseFile]
     options: OptionsFile | None
     main: LicenseFile | None
-    left_out: Mapping[str, str] = field(default_factory=dict)
-    passed_over: Sequence[FileDiagnostic] = ()
+    skipped_files: Mapping[str, str] = field(default_factory=dict)
+    ignored_files: Sequence[FileDiagnostic] = ()
 
-    def judge(self, wall_s: float) -> ValidationResult:
+    def validate(self, wall_s: float) -> ValidationResult:
         """Return the lines that these files serve at ``wall_s``, and their errors and warnings."""
         judgment = validate_files(
             self.licenses, self.options, today=utc_day(wall_s), main=self.main
         )
-        return replace(judgment, findings=(*judgment.findings, *self.passed_over))
+        return replace(judgment, findings=(*judgment.findings, *self.ignored_files))
 
-    def choose_as_0_3(self, wall_s: float) -> LicenseFile:
+    def select_legacy_lines(self, wall_s: float) -> LicenseFile:
         """Return the lines of these files that release 0.3.0 would serve at ``wall_s``.
 
         The servers of a triad compare hashes of their license lines, to notice if their licenses
@@ -80,11 +80,11 @@ class Sources:
         with the same files agree during an upgrade.
         """
         return select_lines_by_legacy_rules(
-            self.joined, utc_day(wall_s), has_main=self.main is not None
+            self.merged_license, utc_day(wall_s), has_main=self.main is not None
         )
 
     @property
-    def joined(self) -> LicenseFile:
+    def merged_license(self) -> LicenseFile:
         """All lines of the license files as one license, even lines that are not served now."""
         return join_licenses(self.licenses, self.main)
 
@@ -94,9 +94,9 @@ def utc_day(wall_s: float) -> date:
     return datetime.fromtimestamp(wall_s, UTC).date()
 
 
-def read_sources(
+def read_license_sources(
     settings: Settings, wall_s: float, only: Sequence[Path] = ()
-) -> tuple[Sources, ValidationResult]:
+) -> tuple[LicenseSources, ValidationResult]:
     """Read the license files and the options file. Blocks. Raises ConfigError.
 
     Returns the files' content, and a `ValidationResult` with the license lines to serve at
@@ -104,7 +104,7 @@ def read_sources(
     settings.
 
     With several ``--license`` flags, a faulty earlier file is skipped if the last flag alone names
-    a license for this machine. The skipped file is listed in `Sources.left_out`.
+    a license for this machine. The skipped file is listed in `LicenseSources.left_out`.
     """
     paths = settings.licenses
     read = partial(_read, settings=settings, wall_s=wall_s)
@@ -124,10 +124,10 @@ def read_sources(
             kept.add(path)
         except ConfigError as error:
             left_out[str(path)] = _explain(error)
-    return replace(sources, left_out=left_out), judgment
+    return replace(sources, skipped_files=left_out), judgment
 
 
-def read_servers(paths: Sequence[Path]) -> LicenseFile:
+def read_unvalidated_license(paths: Sequence[Path]) -> LicenseFile:
     """Return the license files as one, for a caller that needs only the SERVER lines. Blocks.
 
     Errors in the lines are not reported.
@@ -144,20 +144,22 @@ def read_servers(paths: Sequence[Path]) -> LicenseFile:
 
 def _read(
     paths: Sequence[Path], settings: Settings, wall_s: float, only: Sequence[Path] = ()
-) -> tuple[Sources, ValidationResult]:
+) -> tuple[LicenseSources, ValidationResult]:
     licenses = read_licenses(only or paths)
     options_path = settings.options or find_options_file(licenses)
-    sources = Sources(
+    sources = LicenseSources(
         licenses=licenses,
         options=read_options_file(options_path) if options_path else None,
         main=find_main_license(paths, licenses),
-        passed_over=find_ignored_licenses(paths, licenses),
+        ignored_files=find_ignored_licenses(paths, licenses),
     )
-    judgment = sources.judge(wall_s)
+    judgment = sources.validate(wall_s)
     if judgment.errors and judgment.license.parts and sources.main is None:
         # Of two files for different servers, the error must name the one that has to go.
-        kept = choose_license_to_keep(licenses, utc_day(wall_s), read_served(settings.state_dir))
-        _refuse_errors(replace(sources, main=kept).judge(wall_s))
+        kept = choose_license_to_keep(
+            licenses, utc_day(wall_s), read_license_paths(settings.state_dir)
+        )
+        _refuse_errors(replace(sources, main=kept).validate(wall_s))
     _refuse_errors(judgment)
     return sources, judgment
 
@@ -166,9 +168,9 @@ def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
     """Whether this machine could start with only the files of the last ``--license`` flag."""
     try:
         main = _read(settings.licenses[-1:], settings, wall_s)[0].main
-        if main is None or objection(main, get_local_hostids(main)):
+        if main is None or check_license_file(main, get_local_hostids(main)):
             return False
-        return main.is_triad or bool(find_addresses(main.servers[0], settings.listen))
+        return main.is_triad or bool(resolve_listen_addresses(main.servers[0], settings.listen))
     except ConfigError:
         return False
 
@@ -194,11 +196,13 @@ def _refuse_errors(judgment: ValidationResult) -> None:
         where = f"{first.path}, line {first.problem.line}"
         what = f"{where}: {first.problem.message} ({BAD_SIGNATURE})"
         raise LicenseFileError(what, path=first.path, advice=RESTORE_ADVICE)
-    what = "\n".join(f"{each.path}, {each.problem}" for each in errors[:ERRORS_SHOWN])
+    what = "\n".join(f"{each.path}, {each.problem}" for each in errors[:MAX_ERRORS_SHOWN])
     if others := [Path(e.path or "").name for e in errors if e.problem.advice == OTHER_SERVERS]:
-        advice = f"Take {some_of(others)} away, unless those are the servers that you want."
-        error = OtherServers(what, path=first.path, advice=advice)
-        error.kept = judgment.license.servers
+        advice = (
+            f"Take {abbreviate_names(others)} away, unless those are the servers that you want."
+        )
+        error = ServerLineMismatchError(what, path=first.path, advice=advice)
+        error.remaining_servers = judgment.license.servers
         raise error
     advice = "Correct the file; `palclient license lint` checks it."
     raise LicenseFileError(what, path=first.path, advice=advice)

@@ -34,43 +34,48 @@ from palclient.licenses.validation import (
 )
 from palclient.text.diagnostics import Diagnostic
 from palserver import clock
-from palserver.config.etcd_mode import choose_etcd
+from palserver.config.etcd_mode import resolve_etcd_mode
 from palserver.config.files.access_keys import read_access_keys
-from palserver.config.files.client_license import write_client_text
-from palserver.config.files.license_paths import find_served
-from palserver.config.files.license_schedule import ComingLines, find_coming_lines
-from palserver.config.files.license_sources import OtherServers, Sources, read_sources, utc_day
+from palserver.config.files.client_license import format_client_license
+from palserver.config.files.license_paths import find_last_good_licenses
+from palserver.config.files.license_schedule import LicenseSchedule, build_license_schedule
+from palserver.config.files.license_sources import (
+    LicenseSources,
+    ServerLineMismatchError,
+    read_license_sources,
+    utc_day,
+)
 from palserver.config.files.tls import (
-    Certificate,
-    RenewableContext,
-    describe_chain,
+    CertificateSummary,
+    ReloadableSSLContext,
     load_certificate,
+    summarize_chain,
 )
 from palserver.config.host.machine import (
+    choose_wildcard_address,
+    find_local_server_line,
+    get_endpoint,
     get_local_hostids,
     get_server_host,
-    own_line,
-    place_of,
-    widen,
 )
-from palserver.config.message_context import fitting_errors
-from palserver.config.settings import KEY_FILE, Settings, without_folders
-from palserver.config.settings_lint import slip_alerts
+from palserver.config.message_context import reword_errors
+from palserver.config.settings import SERVER_KEY_FILE, Settings, strip_directories
+from palserver.config.settings_lint import lint_settings
 from palserver.licensing.checks import license_check
-from palserver.licensing.checks.address_families import find_one_family
-from palserver.licensing.checks.lockout import find_closed
-from palserver.licensing.rules.pool_lines import licensed_lines
+from palserver.licensing.checks.address_families import find_single_family_rules
+from palserver.licensing.checks.lockout import find_locked_out_features
+from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.model.alerts import (
     Alert,
+    abbreviate_names,
     certificate_alerts,
     has_valid_line,
     license_alerts,
-    some_of,
 )
-from palserver.model.license_lines import LicensedLine, all_spans, count_seats
+from palserver.model.license_lines import PoolLine, all_spans, count_seats
 from palserver.model.roles import Role
 from palserver.model.timing import NEVER
-from palserver.wire.guard import Signer
+from palserver.wire.guard import ResponseSigner
 
 _REMEDIES = {
     license_check.WRONG_HOST: "Start the server on the licensed machine, or send the output of"
@@ -90,7 +95,7 @@ _NO_RULES = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Files:
+class LoadedFiles:
     """All that a server has read from its files, checked and ready to serve.
 
     Attributes:
@@ -123,27 +128,27 @@ class Files:
 
     settings: Settings
     license: LicenseFile
-    license_of_0_3: LicenseFile
-    sources: Sources
-    coming_lines: ComingLines
-    closed: Mapping[str, str]
-    one_family: Mapping[Family, Sequence[int]]
+    legacy_license: LicenseFile
+    sources: LicenseSources
+    schedule: LicenseSchedule
+    locked_out_features: Mapping[str, str]
+    single_ip_version_rules: Mapping[Family, Sequence[int]]
     role: Role
     server: ServerLine
-    lines: Mapping[str, tuple[LicensedLine, ...]]
+    lines: Mapping[str, tuple[PoolLine, ...]]
     features: Mapping[str, int]
-    signer: Signer | None
+    signer: ResponseSigner | None
     tls: ssl.SSLContext | None
     key_path: Path | None = None
-    etcd_tls: RenewableContext | None = None
+    etcd_tls: ReloadableSSLContext | None = None
     etcd_member: Mapping[str, object] = field(default_factory=dict)
     etcd_keys: tuple[str, ...] = ()
-    certificates: Mapping[str, Certificate] = field(default_factory=dict)
+    certificates: Mapping[str, CertificateSummary] = field(default_factory=dict)
     access_keys: frozenset[bytes] = field(default=frozenset(), repr=False)
-    remarks: tuple[str, ...] = ()
+    lint_messages: tuple[str, ...] = ()
     alerts: tuple[Alert, ...] = ()
-    paths: tuple[str, ...] = ()
-    refusal: ConfigError | None = None
+    implicit_paths: tuple[str, ...] = ()
+    load_error: ConfigError | None = None
 
     @property
     def options(self) -> OptionsFile | None:
@@ -166,27 +171,31 @@ class Files:
         return self.certificates["TLS"].until_s if self.tls else NEVER
 
     @property
-    def has_foreign_certificate(self) -> bool:
+    def has_certificate_name_mismatch(self) -> bool:
         """Whether the TLS certificate is for none of this server's names."""
         return any(each.kind == "certificate" for each in self.alerts)
 
     def alerts_at(self, wall_s: float) -> Iterator[Alert]:
         """Yield all warnings about these files, including licenses and certificates that end."""
-        notice_s = self.settings.notice_s
+        notice_s = self.settings.warning_period_s
         yield from self.alerts
         for use, each in self.certificates.items():
-            yield from certificate_alerts(each.until_s, wall_s, use, notice_s=notice_s)
-        unread = [Path(str(each.path)).name for each in self.sources.passed_over]
+            yield from certificate_alerts(each.until_s, wall_s, use, warn_before_s=notice_s)
+        unread = [Path(str(each.path)).name for each in self.sources.ignored_files]
         yield from license_alerts(
-            self.lines, wall_s, self.coming_lines.pools, notice_s=notice_s, unread=unread
+            self.lines,
+            wall_s,
+            self.schedule.upcoming_pools,
+            warn_before_s=notice_s,
+            ignored_files=unread,
         )
-        yield from (Alert(kind="key", text=text) for text in self.coming_lines.new_keys)
-        if self.closed:
+        yield from (Alert(kind="key", text=text) for text in self.schedule.key_change_warnings)
+        if self.locked_out_features:
             valid = [f for f, pool in self.lines.items() if has_valid_line({f: pool}, wall_s)]
-            if valid and all(feature in self.closed for feature in valid):
+            if valid and all(feature in self.locked_out_features for feature in valid):
                 yield Alert(kind="options", text=_NOBODY)
 
-    def has_lines_of(self, other: Files) -> bool:
+    def has_same_license_lines(self, other: LoadedFiles) -> bool:
         """Whether these files and ``other`` give the same license lines to serve.
 
         This compares the served lines, the license text that is sent to clients, and the lines from
@@ -194,48 +203,48 @@ class Files:
         """
         return self is other or (
             self.license.text == other.license.text
-            and self.license_of_0_3.features == other.license_of_0_3.features
+            and self.legacy_license.features == other.legacy_license.features
             and getattr(self.signer, "license_text", "")
             == getattr(other.signer, "license_text", "")
         )
 
-    def at(self, wall_s: float) -> Files:
+    def as_of(self, wall_s: float) -> LoadedFiles:
         """Return these files with the license lines that are served at the time ``wall_s``.
 
         For example, a renewal may have started since the files were read. No file is read again.
         """
-        if self.coming_lines.from_s <= wall_s < self.coming_lines.until_s:
+        if self.schedule.from_s <= wall_s < self.schedule.until_s:
             return self
-        judgment = self.sources.judge(wall_s)
+        judgment = self.sources.validate(wall_s)
         keys = _check_keys(judgment.license, self.server, self.key_path)
-        client_text = write_client_text(judgment.license, utc_day(wall_s))
+        client_text = format_client_license(judgment.license, utc_day(wall_s))
         others = (each for each in self.alerts if each.kind != "key")
         return replace(
             self,
-            **_choose(self.sources, judgment, wall_s, self.settings.notice_s),
+            **_choose(self.sources, judgment, wall_s, self.settings.warning_period_s),
             signer=self.signer and replace(self.signer, license_text=client_text),
             alerts=(*(Alert(kind="key", text=text) for text in keys), *others),
         )
 
 
 def _choose(
-    sources: Sources, judgment: ValidationResult, wall_s: float, notice_s: float
+    sources: LicenseSources, judgment: ValidationResult, wall_s: float, notice_s: float
 ) -> dict[str, Any]:
-    """Return the fields of `Files` that depend on the date, such as the served license lines."""
-    lines = licensed_lines(judgment.license)
+    """Return the fields of `LoadedFiles` that depend on the date, such as the served license lines."""
+    lines = build_pool_lines(judgment.license)
     return {
         "license": judgment.license,
-        "license_of_0_3": sources.choose_as_0_3(wall_s),
-        "coming_lines": find_coming_lines(sources, judgment.license, wall_s, notice_s),
+        "legacy_license": sources.select_legacy_lines(wall_s),
+        "schedule": build_license_schedule(sources, judgment.license, wall_s, notice_s),
         "lines": lines,
         "features": {name: count_seats(all_spans(each)) for name, each in lines.items()},
-        "closed": find_closed(sources.options, lines),
-        "one_family": find_one_family(sources.options, lines),
-        "remarks": tuple(_list_remarks(judgment)),
+        "locked_out_features": find_locked_out_features(sources.options, lines),
+        "single_ip_version_rules": find_single_family_rules(sources.options, lines),
+        "lint_messages": tuple(_list_remarks(judgment)),
     }
 
 
-def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
+def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedFiles:
     """Read and check a server's license, options, key and certificate files. Blocks.
 
     For a reread, ``running`` is the SERVER line that the server uses now. The server then keeps the
@@ -243,58 +252,62 @@ def read_files(settings: Settings, running: ServerLine | None = None) -> Files:
 
     Raises ConfigError if a file cannot be used, with one exception. If the faulty file was newly
     added to a license folder, the files that were last served are returned, with the error in
-    `Files.refusal`.
+    `LoadedFiles.refusal`.
     """
     try:
-        with fitting_errors(settings):
+        with reword_errors(settings):
             return _read_files(settings, running)
     except ConfigError as error:
         with suppress(ConfigError):
             # A broken file that somebody adds to a license folder must not prevent a start.
-            if served := find_served(settings):
+            if served := find_last_good_licenses(settings):
                 files = _read_files(settings, running, served)
-                if isinstance(error, OtherServers):
-                    error.advice += f" Then {_name_next_step(files, error.kept)}."
-                return replace(files, refusal=error)
+                if isinstance(error, ServerLineMismatchError):
+                    error.advice += f" Then {_name_next_step(files, error.remaining_servers)}."
+                return replace(files, load_error=error)
         raise
 
 
-def _name_next_step(files: Files, servers: Sequence[ServerLine]) -> str:
+def _name_next_step(files: LoadedFiles, servers: Sequence[ServerLine]) -> str:
     """Return advice on how to switch to a new license: by a reread, or by a restart.
 
     ``files`` are the files that the server runs with, and ``servers`` are the SERVER lines of the
     new license.
     """
-    has_same_place = place_of(files.server) in map(place_of, servers)
+    has_same_place = get_endpoint(files.server) in map(get_endpoint, servers)
     if has_same_place and len(servers) == len(files.license.servers):
         return "run `palserver reread`"
     return "see what `palserver check` says, and restart the server"
 
 
-def refusal_alerts(files: Files, settings: Settings) -> list[Alert]:
+def load_error_alerts(files: LoadedFiles, settings: Settings) -> list[Alert]:
     """Return a warning if new files in the license folder have an error, and were left out."""
-    if files.refusal is None:
+    if files.load_error is None:
         return []
-    name = Path(getattr(files.refusal, "path", None) or "").name or "that file"
+    name = Path(getattr(files.load_error, "path", None) or "").name or "that file"
     advice = f"Correct or remove {name}, and run `palserver reread`."
-    if isinstance(files.refusal, OtherServers):
-        advice = files.refusal.advice
-    cause = public_cause(files.refusal, settings)
+    if isinstance(files.load_error, ServerLineMismatchError):
+        advice = files.load_error.advice
+    cause = format_public_error(files.load_error, settings)
     text = f"New files in the license folder are not served. {cause} {advice}"
     return [Alert(kind="files", text=text)]
 
 
-def public_cause(error: PalError, settings: Settings) -> str:
+def format_public_error(error: PalError, settings: Settings) -> str:
     """Return the first line of an error's message, with paths cut to file names for clients."""
-    return without_folders(error.message.partition("\n")[0], settings, getattr(error, "path", None))
+    return strip_directories(
+        error.message.partition("\n")[0], settings, getattr(error, "path", None)
+    )
 
 
-def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()) -> Files:
+def _read_files(
+    settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()
+) -> LoadedFiles:
     wall_s = clock.wall_s()
     # The access keys are read first. If one was pasted into another file too, the messages about
     # that file then hide it.
     access_keys, stray_lines = read_access_keys(settings.access_keys)
-    sources, judgment = read_sources(settings, wall_s, only)
+    sources, judgment = read_license_sources(settings, wall_s, only)
     licenses = sources.licenses
     options = sources.options
     read = judgment.license
@@ -304,10 +317,10 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
             advice="Use the complete license file for the server, as the publisher sent it.",
         )
     hostids = get_local_hostids(read)
-    if refused := license_check.objection(read, hostids):
+    if refused := license_check.check_license_file(read, hostids):
         raise LicenseFileError(str(refused), advice=_advise(refused, read))
-    settings = choose_etcd(settings, read)
-    role, server = own_line(read, hostids, settings.node, running)
+    settings = resolve_etcd_mode(settings, read)
+    role, server = find_local_server_line(read, hostids, settings.node, running)
     tls, certificates = _read_certificate(settings.tls_cert, settings.tls_key)
     named, usual = list_options_files(licenses)
     key_path = settings.server_key or _find_key(licenses, server)
@@ -318,11 +331,11 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         "certificate": _check_names(certificates.get("TLS"), server, settings),
         "plain": [_NO_TLS] if settings.allow_plain and not tls else [],
     }
-    chosen = _choose(sources, judgment, wall_s, settings.notice_s)
+    chosen = _choose(sources, judgment, wall_s, settings.warning_period_s)
     # These warnings point to weak keys. So they are no alerts, which clients without a key can
     # read.
-    chosen["remarks"] += tuple(stray_lines)
-    return Files(
+    chosen["lint_messages"] += tuple(stray_lines)
+    return LoadedFiles(
         **chosen,
         settings=settings,
         sources=sources,
@@ -335,13 +348,13 @@ def _read_files(settings: Settings, running: ServerLine | None, only: Sequence[P
         access_keys=access_keys,
         alerts=(
             *(Alert(kind=kind, text=text) for kind in alerts for text in alerts[kind]),
-            *slip_alerts(settings),
+            *lint_settings(settings),
         ),
-        paths=(*named, *usual, *map(os.path.dirname, (*usual, *sources.left_out))),
+        implicit_paths=(*named, *usual, *map(os.path.dirname, (*usual, *sources.skipped_files))),
     )
 
 
-def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
+def _advise(refused: license_check.LicenseRejection, read: LicenseFile) -> str:
     """Return the remedy for a license that this machine may not serve."""
     # With the host ID alone, the publisher could not write the KEY of the new SERVER line.
     if refused.code == license_check.WRONG_HOST and any(each.key for each in read.servers):
@@ -349,7 +362,7 @@ def _advise(refused: license_check.Objection, read: LicenseFile) -> str:
     return _REMEDIES.get(refused.code, "")
 
 
-def with_defaults(settings: Settings, files: Files) -> Settings:
+def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
     """Return the settings, with the values filled in that depend on the server's ``files``. Blocks.
 
     ``server_key`` becomes the path of the server's private key, which may have been found beside
@@ -362,7 +375,7 @@ def with_defaults(settings: Settings, files: Files) -> Settings:
     # its own etcd member. Any other server may have been set up with an older release, and must not
     # become reachable by an upgrade.
     is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
-    listen = widen(files.server) if is_widened else settings.listen
+    listen = choose_wildcard_address(files.server) if is_widened else settings.listen
     # A key that was found beside the license becomes a setting, so that a reread keeps using it.
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
@@ -372,7 +385,9 @@ def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | Non
 
     That is a ``server.pem`` whose public key is the KEY of the SERVER line ``server``.
     """
-    for path in dict.fromkeys(Path(each.path or "").with_name(KEY_FILE) for each in licenses):
+    for path in dict.fromkeys(
+        Path(each.path or "").with_name(SERVER_KEY_FILE) for each in licenses
+    ):
         with suppress(ConfigError, OSError):
             if server.key and path.is_file() and read_key(str(path)).public.hex() == server.key:
                 return path
@@ -402,30 +417,32 @@ def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) ->
     if key_path is None:
         yield (
             f"The SERVER line has a KEY, but answers are not signed, {effect} Add --server-key, or"
-            f" put the {KEY_FILE} of that key beside the license, where the server can read it."
+            f" put the {SERVER_KEY_FILE} of that key beside the license, where the server can read it."
         )
     signers = defaultdict[str, set[str]](set)
     for feature, key in find_signers(read):
         signers[feature].add(key)
     if unsigned := [feature for feature, keys in signers.items() if "" in keys]:
-        yield f"The license of {some_of(unsigned)} is not signed, {effect} {RESTORE_ADVICE}"
+        yield f"The license of {abbreviate_names(unsigned)} is not signed, {effect} {RESTORE_ADVICE}"
     elif mixed := [feature for feature, keys in signers.items() if len(keys) > 1]:
         yield (
-            f"The lines of {some_of(mixed)} are signed with different keys, so only applications"
+            f"The lines of {abbreviate_names(mixed)} are signed with different keys, so only applications"
             " that have all of them get a seat. Ask the publisher for lines with one key."
         )
 
 
-def _check_names(tls: Certificate | None, server: ServerLine, settings: Settings) -> Iterator[str]:
+def _check_names(
+    tls: CertificateSummary | None, server: ServerLine, settings: Settings
+) -> Iterator[str]:
     """Yield a warning if the TLS certificate is for none of this server's names.
 
     That happens when the certificate was copied from another server. Without the warning, the
     mistake on a standby could go unnoticed until a failover sends the clients there.
     """
     host = get_server_host(server)
-    if tls and not any(map(tls.is_for, (host, *settings.alias))):
+    if tls and not any(map(tls.matches_host, (host, *settings.alias))):
         yield (
-            f"The TLS certificate is for {some_of(tls.names) or 'no name'}, not for {host} or an"
+            f"The TLS certificate is for {abbreviate_names(tls.names) or 'no name'}, not for {host} or an"
             " alias, so clients that use this server's name cannot connect. Install its own"
             " certificate, and run `palserver reread`. If clients use a name of this certificate,"
             " add --alias NAME."
@@ -444,15 +461,15 @@ def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None)
     elif joined := [str(each.line) for each in options.problems if each.message == LOST_LINE_ENDS]:
         yield (
             f"{Path(options.path or '').name} has lost line ends, so the options inside line"
-            f" {some_of(joined)} are not in force. Put each option on a line of its own, and run"
+            f" {abbreviate_names(joined)} are not in force. Put each option on a line of its own, and run"
             " `palserver reread`. A # directly before an option turns it off."
         )
 
 
-def _check_flags(settings: Settings, sources: Sources) -> Iterator[str]:
-    for name, cause in sources.left_out.items():
+def _check_flags(settings: Settings, sources: LicenseSources) -> Iterator[str]:
+    for name, cause in sources.skipped_files.items():
         yield (
-            f"{Path(name).name} is not served. {without_folders(cause, settings)} Then run"
+            f"{Path(name).name} is not served. {strip_directories(cause, settings)} Then run"
             " `palserver reread`; or leave out its --license."
         )
     for flag, path in settings.overridden:
@@ -461,7 +478,7 @@ def _check_flags(settings: Settings, sources: Sources) -> Iterator[str]:
 
 def _read_signer(
     path: Path | None, read: LicenseFile, server: ServerLine, wall_s: float
-) -> Signer | None:
+) -> ResponseSigner | None:
     if path is None:
         return None
     key = read_key(str(path))
@@ -470,15 +487,17 @@ def _read_signer(
             f"{path}: line {server.line} of {read.path} does not have KEY={key.public.hex()}.",
             advice="Use the key that the license is for, or send this public key to the publisher.",
         )
-    return Signer(key=key.private, license_text=write_client_text(read, utc_day(wall_s)))
+    return ResponseSigner(
+        key=key.private, license_text=format_client_license(read, utc_day(wall_s))
+    )
 
 
 def _read_certificate(
     path: Path | None, key: Path | None
-) -> tuple[ssl.SSLContext | None, dict[str, Certificate]]:
+) -> tuple[ssl.SSLContext | None, dict[str, CertificateSummary]]:
     if path is None:
         if key is not None:
             raise ConfigError("--tls-key needs a certificate.", advice="Add --tls-cert FILE.")
         return None, {}
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    return context, {"TLS": describe_chain(load_certificate(context, path, key))}
+    return context, {"TLS": summarize_chain(load_certificate(context, path, key))}

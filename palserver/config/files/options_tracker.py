@@ -7,27 +7,27 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.licenses.site_files import list_options_files
-from palserver.config.files.loader import Files
+from palserver.config.files.loader import LoadedFiles
 from palserver.model.alerts import Alert
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "options.json"
-VERSION = 1
+OPTIONS_TRACKER_FILE = "options.json"
+FORMAT_VERSION = 1
 
 
-class OptionsMemory:
+class OptionsFileTracker:
     """Remembers in the state folder which options file the server last used. Its methods block.
 
     With that name, the server can warn after a restart that its options file has vanished.
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / NAME
+        self._path = folder / OPTIONS_TRACKER_FILE
         self._name = ""
         with suppress(OSError, ValueError, LookupError, TypeError):
             self._name = str(read_json(self._path)["options"])
 
-    def note(self, files: Files, *, forgets: bool = False) -> None:
+    def record(self, files: LoadedFiles, *, force: bool = False) -> None:
         """Store the name of the options file in force.
 
         When the options file has vanished or is empty, the stored name is kept, so that the server
@@ -37,12 +37,12 @@ class OptionsMemory:
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)
         name = Path(options.path or "").name if options and has_rules else ""
-        if name != self._name and (forgets or files.has_options):
+        if name != self._name and (force or files.has_options):
             self._name = name
             with suppress(OSError):
-                write_json(self._path, {"version": VERSION, "options": name})
+                write_json(self._path, {"version": FORMAT_VERSION, "options": name})
 
-    def alerts(self, files: Files) -> Iterator[Alert]:
+    def alerts(self, files: LoadedFiles) -> Iterator[Alert]:
         """Yield a warning if the server had an options file with rules, and ``files`` have none."""
         if not self._name or files.has_options:
             return

@@ -30,7 +30,7 @@ from palclient.text.pem import explain_certificate_error, is_der, read_pem
 _FORMS = "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
 _SIDES = {"servers": ExtendedKeyUsageOID.SERVER_AUTH, "clients": ExtendedKeyUsageOID.CLIENT_AUTH}
 
-SYSTEM_AUTHORITIES = (
+SYSTEM_CA_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Red Hat, Fedora
     "/etc/ssl/ca-bundle.pem",  # SUSE
@@ -40,7 +40,7 @@ SYSTEM_AUTHORITIES = (
 Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
-class Certificate(NamedTuple):
+class CertificateSummary(NamedTuple):
     """A summary of a certificate chain: when it is valid, and for which hosts and addresses.
 
     Times are in seconds since 1970.
@@ -62,17 +62,17 @@ class Certificate(NamedTuple):
     issuer: str
     has_intermediate: bool
 
-    def is_for(self, name: str) -> bool:
+    def matches_host(self, name: str) -> bool:
         """Return whether the certificate is valid for a host name or an IP address."""
         name = normalize_host(name)
         return not {name, f"*.{name.partition('.')[2]}"}.isdisjoint(map(normalize_host, self.names))
 
-    def shares_name(self, other: Certificate) -> bool:
+    def shares_name(self, other: CertificateSummary) -> bool:
         """Return whether there is a host name for which both certificates are valid."""
-        return any(map(self.is_for, other.names)) or any(map(other.is_for, self.names))
+        return any(map(self.matches_host, other.names)) or any(map(other.matches_host, self.names))
 
 
-class RenewableContext(ssl.SSLContext):
+class ReloadableSSLContext(ssl.SSLContext):
     """A client's TLS context whose certificate can be replaced while an event loop uses it.
 
     It passes each new connection on to the real context in its attribute ``current``. To replace
@@ -86,21 +86,21 @@ class RenewableContext(ssl.SSLContext):
         return self.current.wrap_bio(*arguments, **keywords)
 
 
-def trust_the_system() -> ssl.SSLContext:
+def create_system_trust_context() -> ssl.SSLContext:
     """Return a client's TLS context that trusts this machine's certificate authorities. Blocks."""
     if not is_frozen() or os.name == "nt":
         return ssl.create_default_context()
     # The OpenSSL in the zip has its default paths from the machine that built it. Here such a path
     # is missing, or may belong to anybody.
     context = ssl.create_default_context(capath=os.environ.get("SSL_CERT_DIR") or "/etc/ssl/certs")
-    for file in filter(None, (os.environ.get("SSL_CERT_FILE"), *SYSTEM_AUTHORITIES)):
+    for file in filter(None, (os.environ.get("SSL_CERT_FILE"), *SYSTEM_CA_BUNDLES)):
         with suppress(OSError):
             context.load_verify_locations(file)
             break
     return context
 
 
-def describe_chain(chain: Sequence[x509.Certificate]) -> Certificate:
+def summarize_chain(chain: Sequence[x509.Certificate]) -> CertificateSummary:
     """Return the summary of a chain, whose first certificate is the server's own."""
     own = chain[0]
     found = _find_extension(own, x509.SubjectAlternativeName) or ()
@@ -110,7 +110,7 @@ def describe_chain(chain: Sequence[x509.Certificate]) -> Certificate:
     key = _find_extension(own, x509.AuthorityKeyIdentifier)
     # A certificate that has signed itself is its own authority.
     mark = own.signature if own.issuer == own.subject else key and key.key_identifier
-    return Certificate(
+    return CertificateSummary(
         from_s=max(each.not_valid_before_utc.timestamp() for each in chain),
         until_s=min(each.not_valid_after_utc.timestamp() for each in chain),
         names=[name.lower() for name in names or [str(each.value) for each in common]],
@@ -143,7 +143,7 @@ def load_certificate(
     chain = read_chain(path)
     private = read_private_key(str(key or path), _FORMS)
     try:
-        use_chain(context, chain, private, str(path))
+        load_chain_from_memory(context, chain, private, str(path))
     except ssl.SSLError as error:
         raise ConfigError(
             f"TLS cannot use {path} and {key or 'the private key in it'}: {error}.",
@@ -152,7 +152,7 @@ def load_certificate(
     return chain
 
 
-def use_chain(
+def load_chain_from_memory(
     context: ssl.SSLContext, chain: Sequence[x509.Certificate], key: PrivateKeyTypes, name: str
 ) -> None:
     """Load a certificate chain and its private key into a TLS ``context``. Blocks.

@@ -12,13 +12,13 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.server_lines import ServerLine
 from palserver import clock
 from palserver.config.host import machine
-from palserver.model.addresses import is_loopback, named
+from palserver.model.addresses import format_server_name, is_loopback
 
-SOON_S = 2.0
-BOOT_S = 300.0
-"""For this long after its start, a server looks for new addresses of its host every `SOON_S`."""
+FAST_POLL_INTERVAL_S = 2.0
+FAST_POLL_PERIOD_S = 300.0
+"""For this long after its start, a server looks for new addresses of its host every `FAST_POLL_INTERVAL_S`."""
 
-LATER_S = 60.0
+SLOW_POLL_INTERVAL_S = 60.0
 
 log = logging.getLogger("palserver")
 
@@ -30,23 +30,25 @@ async def wait_for_address(
 
     ``wanted`` is the value of ``--listen``. ``on_wait`` is called once, if there is no address yet.
     """
-    host, _ = machine.find_place(server, wanted)
+    host, _ = machine.get_listen_endpoint(server, wanted)
     is_waiting = False
     while not stop.is_set():
         try:
-            await asyncio.to_thread(machine.find_addresses, server, wanted)
+            await asyncio.to_thread(machine.resolve_listen_addresses, server, wanted)
         except ConfigError:
             if not is_waiting:
                 is_waiting = True
                 log.warning("%s is no address of this machine yet. Waiting for it.", host)
                 on_wait()
             with suppress(TimeoutError):
-                await asyncio.wait_for(stop.wait(), SOON_S)
+                await asyncio.wait_for(stop.wait(), FAST_POLL_INTERVAL_S)
         else:
             return
 
 
-async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIterator[socket.socket]:
+async def bind_new_addresses(
+    host: str, port: int, bound: Collection[str]
+) -> AsyncIterator[socket.socket]:
     """Keep looking up ``host``, and yield a listening socket for each new address that it gets.
 
     Only addresses of this machine count. ``bound`` has the addresses that have a socket already.
@@ -54,7 +56,11 @@ async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIter
     known = set(bound)
     began_at = clock.elapsed_s()
     while host not in known and not is_loopback(host):
-        await asyncio.sleep(SOON_S if clock.elapsed_s() < began_at + BOOT_S else LATER_S)
+        await asyncio.sleep(
+            FAST_POLL_INTERVAL_S
+            if clock.elapsed_s() < began_at + FAST_POLL_PERIOD_S
+            else SLOW_POLL_INTERVAL_S
+        )
         for address in await asyncio.to_thread(machine.resolve_local_addresses, host):
             try:
                 sock = None if address in known else machine.bind(address, port)
@@ -63,5 +69,5 @@ async def new_sockets(host: str, port: int, bound: Collection[str]) -> AsyncIter
                 continue
             if sock:
                 known.add(address)
-                log.info("Now also listening on %s.", named((address, port)))
+                log.info("Now also listening on %s.", format_server_name((address, port)))
                 yield sock

@@ -23,10 +23,10 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import parse_sign_value
 from palclient.platforms.files import try_lock
-from palserver.config.host.machine import place_of
+from palserver.config.host.machine import get_endpoint
 
 
-class AlreadyServed(ConfigError):
+class LicenseInUseError(ConfigError):
     """Another server on this machine serves a feature of the same license."""
 
 
@@ -40,7 +40,7 @@ class LicenseLock:
         self._take = take or _take
         self._held: dict[str, Callable[[], None]] = {}
 
-    def hold(self, license_file: LicenseFile, server: ServerLine) -> None:
+    def acquire(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Take the locks for the features of this license, and release all other locks.
 
         Raises ConfigError if another server has one of them. The held locks then stay as they were.
@@ -54,8 +54,8 @@ class LicenseLock:
         # At a reread, keep the slot that is held already.
         choices.sort(key=lambda names: names.keys().isdisjoint(self._held))
         # A further lock keeps two of these servers from taking the same line.
-        twins = [each for each in alike if place_of(each) == place_of(server)]
-        line = _lock_names(license_file, server, (place_of(server), twins.index(server)))
+        twins = [each for each in alike if get_endpoint(each) == get_endpoint(server)]
+        line = _lock_names(license_file, server, (get_endpoint(server), twins.index(server)))
         for names in choices[:-1]:
             with suppress(ConfigError):
                 return self._hold(names | line)
@@ -85,7 +85,7 @@ class LicenseLock:
         self._held.pop(name)()
 
 
-def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
+def is_license_locked(license_file: LicenseFile, server: ServerLine) -> bool:
     """Return whether a server on this machine holds the locks for this license's features. Blocks.
 
     On Linux this only reads the system's list of locks. On other systems it tries to take the locks
@@ -95,16 +95,16 @@ def is_served(license_file: LicenseFile, server: ServerLine) -> bool:
 
     def look(name: str, feature: str) -> Callable[[], None]:
         if f"@{name}".encode() in listed:
-            raise AlreadyServed(feature)
+            raise LicenseInUseError(feature)
         return lambda: None
 
     is_linux = sys.platform == "linux"
     try:
         listed = set(Path("/proc/net/unix").read_bytes().split() if is_linux else ())
         with closing(LicenseLock(look if is_linux else None)) as lock:
-            lock.hold(license_file, server)
+            lock.acquire(license_file, server)
     except (ConfigError, OSError) as error:
-        return isinstance(error, AlreadyServed)
+        return isinstance(error, LicenseInUseError)
     return False
 
 
@@ -139,7 +139,7 @@ def _take(name: str, feature: str) -> Callable[[], None]:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise ConfigError(f"Cannot lock the license of {feature}: {error}.") from error
-    raise AlreadyServed(
+    raise LicenseInUseError(
         f"Another palserver on this machine already serves this license ({feature}).",
         advice="Stop it first. To give it a new license, run `palserver reread`.",
     )

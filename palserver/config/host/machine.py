@@ -30,31 +30,31 @@ from palserver.model.roles import Role
 
 __all__ = [
     "bind",
-    "check_next_place",
-    "find_addresses",
-    "find_place",
+    "check_listen_after_restart",
+    "check_loopback_only",
+    "choose_wildcard_address",
+    "find_local_server_line",
+    "get_endpoint",
+    "get_listen_endpoint",
     "get_local_hostids",
     "get_server_host",
     "is_local_address",
-    "listen",
-    "listen_alerts",
-    "own_line",
-    "place_of",
+    "open_listeners",
+    "resolve_listen_addresses",
     "resolve_local_addresses",
-    "split_address",
-    "widen",
+    "split_host_port",
 ]
 
 BACKLOG = 2048
-LAST_PORT = 65535
+MAX_PORT = 65535
 
 
-def place_of(server: ServerLine) -> tuple[str, int | None]:
+def get_endpoint(server: ServerLine) -> tuple[str, int | None]:
     """Return the host and the port of a SERVER line."""
     return server.host.lower(), server.port
 
 
-def own_line(
+def find_local_server_line(
     license_file: LicenseFile,
     hostids: Sequence[str],
     node: str | None,
@@ -68,7 +68,7 @@ def own_line(
     """
     lines = zip(Role, license_file.servers, strict=False)
     own = [(role, server) for role, server in lines if is_hostid_of(server.hostid, hostids)]
-    kept = [each for each in own if running and place_of(each[1]) == place_of(running)]
+    kept = [each for each in own if running and get_endpoint(each[1]) == get_endpoint(running)]
     if len(kept) == 1:
         return kept[0]
     fitting = [each for each in own if node in {None, each[0].value}]
@@ -95,7 +95,7 @@ def own_line(
     return fitting[0]
 
 
-def split_address(text: str) -> tuple[str, int | None]:
+def split_host_port(text: str) -> tuple[str, int | None]:
     """Read HOST or HOST:PORT.
 
     >>> split_address("[::1]:27000"), split_address("::1"), split_address("lic1")
@@ -105,24 +105,24 @@ def split_address(text: str) -> tuple[str, int | None]:
     return (found[1].strip("[]"), int(found[2])) if found else (text.strip("[]"), None)
 
 
-def find_place(server: ServerLine, wanted: str | None) -> tuple[str, int | None]:
+def get_listen_endpoint(server: ServerLine, wanted: str | None) -> tuple[str, int | None]:
     """Return the host and the port to listen on.
 
     They come from ``wanted``, the value of ``--listen``. The SERVER line gives what that lacks.
     """
-    host, port = split_address(wanted) if wanted else (get_server_host(server), None)
-    if port and port > LAST_PORT:
+    host, port = split_host_port(wanted) if wanted else (get_server_host(server), None)
+    if port and port > MAX_PORT:
         what = f"Cannot listen on port {port} of {host}: there is no such port."
-        raise ConfigError(what, advice=f"Give --listen a port up to {LAST_PORT}.")
+        raise ConfigError(what, advice=f"Give --listen a port up to {MAX_PORT}.")
     return host.lower(), port or server.port
 
 
-def find_addresses(server: ServerLine, wanted: str | None) -> list[str]:
+def resolve_listen_addresses(server: ServerLine, wanted: str | None) -> list[str]:
     """Return the IP addresses to listen on. Raises ConfigError if this machine has none of them.
 
     They are the addresses of the host in ``wanted`` (``--listen``), or else in the SERVER line.
     """
-    host, _ = find_place(server, wanted)
+    host, _ = get_listen_endpoint(server, wanted)
     addresses = [host] if host in {"0.0.0.0", "::"} else resolve_local_addresses(host)  # noqa: S104
     if not addresses:
         raise ConfigError(
@@ -144,14 +144,16 @@ def _advise_host(wanted: str | None) -> str:
     return f"The value of --listen must be HOST or HOST:PORT, such as {example} for all addresses."
 
 
-def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[str]) -> list[Alert]:
+def check_loopback_only(
+    server: ServerLine, wanted: str | None, addresses: Sequence[str]
+) -> list[Alert]:
     """Warn if the server's host name resolves only to loopback, which other computers cannot reach.
 
     For example, Debian resolves a machine's own name to 127.0.1.1. ``wanted`` is the value of
     ``--listen``, and ``addresses`` are the addresses to listen on. A host such as ``localhost``
     gets no warning, since the administrator then wants loopback.
     """
-    host, _ = find_place(server, wanted)
+    host, _ = get_listen_endpoint(server, wanted)
     is_meant = is_loopback(host) or host.rstrip(".").rpartition(".")[2] == "localhost"
     if is_meant or not all(map(is_loopback, addresses)):
         return []
@@ -162,7 +164,7 @@ def listen_alerts(server: ServerLine, wanted: str | None, addresses: Sequence[st
     return [Alert(kind="listen", text=text)]
 
 
-def widen(server: ServerLine) -> str | None:
+def choose_wildcard_address(server: ServerLine) -> str | None:
     """Return ``0.0.0.0`` as the address to listen on, if the host's name leads only to loopback.
 
     On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach. The
@@ -170,18 +172,18 @@ def widen(server: ServerLine) -> str | None:
     such as ``localhost``, where the administrator wants loopback.
     """
     addresses = resolve_local_addresses(get_server_host(server))
-    return "0.0.0.0" if addresses and listen_alerts(server, None, addresses) else None  # noqa: S104
+    return "0.0.0.0" if addresses and check_loopback_only(server, None, addresses) else None  # noqa: S104
 
 
-def listen(
+def open_listeners(
     server: ServerLine, wanted: str | None, alerts: list[Alert] | None = None
 ) -> list[socket.socket]:
     """Return listening sockets for a SERVER line, or for ``--listen``. Raises ConfigError.
 
     A warning is added to ``alerts`` if the sockets hide another server on the same port.
     """
-    host, port = find_place(server, wanted)
-    addresses = find_addresses(server, wanted)
+    host, port = get_listen_endpoint(server, wanted)
+    addresses = resolve_listen_addresses(server, wanted)
     cause = ""
     for each in [port] if port else DEFAULT_PORTS:
         hidden = [address for address in addresses if would_shadow_listener(address, each)]
@@ -196,7 +198,7 @@ def listen(
         except OSError as error:
             is_taken = error.errno == errno.EADDRINUSE
             cause = "it is already in use" if is_taken else os.strerror(error.errno or 0)
-    place = "into --listen" if wanted and split_address(wanted)[1] else "on the SERVER line"
+    place = "into --listen" if wanted and split_host_port(wanted)[1] else "on the SERVER line"
     raise ConfigError(
         f"Cannot listen on port {port or '27000 to 27009'} of {host}: {cause}.",
         advice=f"Stop the program that has the port, or write another one {place} and"
@@ -213,7 +215,9 @@ def _describe_port_conflict(address: str, port: int) -> Alert:
     return Alert(kind="listen", text=text)
 
 
-def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> list[Alert]:
+def check_listen_after_restart(
+    server: ServerLine, wanted: str | None, current_port: int
+) -> list[Alert]:
     """Test whether the server could listen after a restart with a new license or new settings.
 
     ``server`` is the new SERVER line, and ``wanted`` is the new value of ``--listen``. The new port
@@ -222,12 +226,12 @@ def check_next_place(server: ServerLine, wanted: str | None, own_port: int) -> l
     Raises ConfigError if the server could not listen. Returns a warning if it would listen only on
     loopback by mistake, or would hide another server.
     """
-    _, port = find_place(server, wanted)
+    _, port = get_listen_endpoint(server, wanted)
     alerts: list[Alert] = []
-    if port not in {None, own_port}:
-        for each in listen(server, wanted, alerts):
+    if port not in {None, current_port}:
+        for each in open_listeners(server, wanted, alerts):
             each.close()
-    return [*alerts, *listen_alerts(server, wanted, find_addresses(server, wanted))]
+    return [*alerts, *check_loopback_only(server, wanted, resolve_listen_addresses(server, wanted))]
 
 
 def bind(address: str, port: int) -> socket.socket:

@@ -21,25 +21,25 @@ from urllib.parse import quote
 from palclient.licenses.file.hostid import normalize_hostid
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.config.host.machine import get_server_host
-from palserver.model.addresses import named
+from palserver.model.addresses import format_server_name
 from palserver.model.timing import HOUR_S
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "servers.json"
-WAITS_NAME = "waits.json"
-VERSION = 1
+SERVER_HISTORY_FILE = "servers.json"
+WAITS_FILE = "waits.json"
+FORMAT_VERSION = 1
 
 DAY_S = 24 * HOUR_S
-FORGET_S = 400 * DAY_S
+RETENTION_S = 400 * DAY_S
 """How long a former server is remembered after it was last seen serving the same seats."""
 
-FORMER_LIMIT = 30
-OWN_LIMIT = 5
+MAX_PREVIOUS_SERVERS = 30
+MAX_LOCAL_ADDRESSES = 5
 
 _DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
-class Line(NamedTuple):
+class ServerIdentity(NamedTuple):
     """The address and identity of a server, as its SERVER line gives them.
 
     Attributes:
@@ -52,15 +52,15 @@ class Line(NamedTuple):
     machine: str = ""
 
     @classmethod
-    def of(cls, server: ServerLine) -> Line:
+    def from_server_line(cls, server: ServerLine) -> ServerIdentity:
         """Return the ``port@host`` of a SERVER line, together with its host ID and public key."""
         words = [*sorted(map(normalize_hostid, server.hostid.split())), server.key or ""]
-        address = named((get_server_host(server).lower(), server.port or 0))
+        address = format_server_name((get_server_host(server).lower(), server.port or 0))
         return cls(address, " ".join(word for word in words if word not in {"", "any"}))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerMemory:
+class ServerHistory:
     """What a server remembers about the servers of its present license, and its former servers.
 
     The server asks these former servers whether they still grant the same seats. The fields are
@@ -82,7 +82,7 @@ class ServerMemory:
         dismissed: The former servers whose warning ``reread --force`` has dismissed.
     """
 
-    lines: Sequence[Line] = ()
+    lines: Sequence[ServerIdentity] = ()
     former: Mapping[str, float] = field(default_factory=dict)
     only_as_triad: Sequence[str] = ()
     own_addresses: Sequence[str] = ()
@@ -91,7 +91,7 @@ class ServerMemory:
     awaited: frozenset[str] = frozenset()
     dismissed: frozenset[str] = frozenset()
 
-    def with_lines(self, lines: Sequence[Line], wall_s: float) -> ServerMemory:
+    def with_current_servers(self, lines: Sequence[ServerIdentity], wall_s: float) -> ServerHistory:
         """Return this record of servers, updated for a start or reread with these SERVER lines.
 
         The first of ``lines`` is this server's own. A server becomes a former server if it was in
@@ -117,29 +117,29 @@ class ServerMemory:
         return replace(
             self,
             lines=tuple(lines),
-            former=dict(sorted(former.items(), key=lambda item: item[1])[-FORMER_LIMIT:]),
+            former=dict(sorted(former.items(), key=lambda item: item[1])[-MAX_PREVIOUS_SERVERS:]),
             only_as_triad=tuple(each for each in self.only_as_triad if each not in partners),
-            own_addresses=(*own, lines[0].address)[-OWN_LIMIT:],
-        ).awaiting(left)
+            own_addresses=(*own, lines[0].address)[-MAX_LOCAL_ADDRESSES:],
+        ).with_awaited(left)
 
-    def awaiting(self, addresses: Collection[str]) -> ServerMemory:
+    def with_awaited(self, addresses: Collection[str]) -> ServerHistory:
         """Return a copy of this record in which the wait for these former servers has begun."""
         awaited = self.awaited.union(addresses).intersection(self.former)
         dismissed = self.dismissed.intersection(self.former) - awaited
         return replace(self, awaited=awaited, dismissed=dismissed)
 
-    def after_serving(self) -> ServerMemory:
+    def with_waits_cleared(self) -> ServerHistory:
         """Return this record for a server that has become master or standby: all waits end."""
         return replace(self, awaited=frozenset())
 
-    def without(self, addresses: Collection[str]) -> ServerMemory:
+    def without_servers(self, addresses: Collection[str]) -> ServerHistory:
         """Return a copy of this record that lacks the former servers at ``addresses``."""
         former = {name: at_s for name, at_s in self.former.items() if name not in addresses}
         awaited = self.awaited.difference(addresses)
         dismissed = self.dismissed.difference(addresses)
         return replace(self, former=former, awaited=awaited, dismissed=dismissed)
 
-    def after_asking(self, seen: Collection[str], wall_s: float) -> ServerMemory:
+    def with_last_seen(self, seen: Collection[str], wall_s: float) -> ServerHistory:
         """Return this record, updated after the former servers were asked for their status.
 
         ``seen`` has the addresses of the former servers that answered and are licensed for the same
@@ -150,13 +150,18 @@ class ServerMemory:
             name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s
             for name, at_s in self.former.items()
         }
-        forgotten = [name for name, at_s in former.items() if wall_s >= at_s + FORGET_S]
-        return replace(self, former=former).without(forgotten)
+        forgotten = [name for name, at_s in former.items() if wall_s >= at_s + RETENTION_S]
+        return replace(self, former=former).without_servers(forgotten)
 
 
-def list_lines(servers: Sequence[ServerLine], own: ServerLine) -> list[Line]:
+def list_server_identities(
+    servers: Sequence[ServerLine], local: ServerLine
+) -> list[ServerIdentity]:
     """Return the SERVER lines of a license, with this server's ``own`` line first."""
-    return [Line.of(own), *(Line.of(each) for each in servers if each != own)]
+    return [
+        ServerIdentity.from_server_line(local),
+        *(ServerIdentity.from_server_line(each) for each in servers if each != local),
+    ]
 
 
 def list_server_ids(lines: Sequence[ServerLine]) -> list[str]:
@@ -176,19 +181,21 @@ def list_server_ids(lines: Sequence[ServerLine]) -> list[str]:
     return [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
 
 
-def read_memory(
+def read_server_history(
     folder: Path,
-    infer_awaited: Callable[[ServerMemory], Collection[str]] = lambda memory: memory.former,
-) -> ServerMemory:
+    infer_awaited: Callable[[ServerHistory], Collection[str]] = lambda memory: memory.former,
+) -> ServerHistory:
     """Read a state folder's record of its present and former servers. Blocks.
 
     The record is empty if ``servers.json`` is missing or damaged. Without a matching
     ``waits.json``, ``infer_awaited`` says which former servers are awaited; by default, all.
     """
     try:
-        stored = read_json(folder / NAME)
-        memory = ServerMemory(
-            lines=tuple(Line(str(address), str(machine)) for address, machine in stored["lines"]),
+        stored = read_json(folder / SERVER_HISTORY_FILE)
+        memory = ServerHistory(
+            lines=tuple(
+                ServerIdentity(str(address), str(machine)) for address, machine in stored["lines"]
+            ),
             former={name: float(at_s) for name, at_s in stored["former"].items()},
             only_as_triad=tuple(map(str, stored["only_as_triad"])),
             own_addresses=tuple(map(str, stored["own_addresses"])),
@@ -196,18 +203,18 @@ def read_memory(
             term=int(stored["term"]),
         )
     except _DAMAGE:
-        return ServerMemory()
+        return ServerHistory()
     if not memory.former:
         return memory
     with suppress(*_DAMAGE):
-        waits = read_json(folder / WAITS_NAME)
+        waits = read_json(folder / WAITS_FILE)
         if waits["former"] == memory.former:
             dismissed = frozenset(waits["dismissed"])
-            return replace(memory, dismissed=dismissed).awaiting(waits["awaited"])
-    return memory.awaiting(infer_awaited(memory))
+            return replace(memory, dismissed=dismissed).with_awaited(waits["awaited"])
+    return memory.with_awaited(infer_awaited(memory))
 
 
-def write_memory(folder: Path, memory: ServerMemory) -> None:
+def write_server_history(folder: Path, memory: ServerHistory) -> None:
     """Write the record of present and former servers to a state folder.
 
     A failed write is ignored. Blocks.
@@ -215,8 +222,10 @@ def write_memory(folder: Path, memory: ServerMemory) -> None:
     servers = asdict(memory)
     waits = {name: sorted(servers.pop(name)) for name in ("awaited", "dismissed")}
     with suppress(OSError):
-        write_json(folder / NAME, {"version": VERSION, **servers})
+        write_json(folder / SERVER_HISTORY_FILE, {"version": FORMAT_VERSION, **servers})
         if memory.former:
-            write_json(folder / WAITS_NAME, {"version": VERSION, "former": memory.former, **waits})
+            write_json(
+                folder / WAITS_FILE, {"version": FORMAT_VERSION, "former": memory.former, **waits}
+            )
         else:
-            (folder / WAITS_NAME).unlink(missing_ok=True)
+            (folder / WAITS_FILE).unlink(missing_ok=True)

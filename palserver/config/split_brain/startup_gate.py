@@ -17,20 +17,20 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from palserver.config.split_brain.server_history import ServerMemory
-from palserver.model.addresses import is_among
+from palserver.config.split_brain.server_history import ServerHistory
+from palserver.model.addresses import matches_any_server
 from palserver.model.timing import LONG_AGO
 
-LINGER_S = 10.0
+RESTART_GRACE_S = 10.0
 """How long a server still holds back after a former server has last answered as master.
 
 That master may only be restarting.
 """
 
-ELECTION_S = 10.0
+ELECTION_GRACE_S = 10.0
 """How much longer than their failover time a server waits for former servers to elect a master."""
 
-LATE_NETWORK_S = 60.0
+NETWORK_STARTUP_GRACE_S = 60.0
 """How long into its first run a single server still stops for a triad that names it.
 
 At boot the network may come up after the server, so that a running triad seems to be down.
@@ -38,7 +38,7 @@ At boot the network may come up after the server, so that a running triad seems 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Status:
+class ServerStatus:
     """What a server says of itself in its status reply. Names are ``port@host`` in lower case.
 
     Attributes:
@@ -62,7 +62,7 @@ class Status:
     master: str = ""
     quorum: bool = False
     failover_s: float = 0.0
-    gives_way_to: Collection[str] = ()
+    defers_to: Collection[str] = ()
     features: Collection[str] | None = None
     hostid: str = ""
     key: str = ""
@@ -73,7 +73,7 @@ class Status:
         return self.master == self.node
 
 
-class Others(NamedTuple):
+class PreviousServerGroups(NamedTuple):
     """The former servers that have answered, grouped by whether this server must hold back.
 
     Attributes:
@@ -91,20 +91,22 @@ class Others(NamedTuple):
         dismissed: The servers whose warning the administrator has dismissed.
     """
 
-    serving: Sequence[Status] = ()
-    starting: Sequence[Status] = ()
-    idle: Sequence[Status] = ()
-    returned: Sequence[Status] = ()
-    competing: Sequence[Status] = ()
-    dismissed: Sequence[Status] = ()
+    blocking: Sequence[ServerStatus] = ()
+    starting: Sequence[ServerStatus] = ()
+    idle: Sequence[ServerStatus] = ()
+    rejoined: Sequence[ServerStatus] = ()
+    competing: Sequence[ServerStatus] = ()
+    dismissed: Sequence[ServerStatus] = ()
 
     @property
-    def running(self) -> list[Status]:
+    def running(self) -> list[ServerStatus]:
         """All former servers that run and are licensed for the same seats as this server."""
-        return [*self.serving, *self.starting, *self.idle, *self.competing, *self.dismissed]
+        return [*self.blocking, *self.starting, *self.idle, *self.competing, *self.dismissed]
 
 
-def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -> Others:
+def classify_previous_servers(
+    own: ServerStatus, memory: ServerHistory, answers: Sequence[ServerStatus]
+) -> PreviousServerGroups:
     """Group the answers of former servers by whether they keep this server from granting seats.
 
     ``own`` is this server's status. An answer is dropped if it comes from an unrelated server, such
@@ -130,29 +132,32 @@ def sort_answers(own: Status, memory: ServerMemory, answers: Sequence[Status]) -
             starting.append(each)
         else:
             idle.append(each)
-    return Others(serving, starting, idle, returned, competing, dismissed)
+    return PreviousServerGroups(serving, starting, idle, returned, competing, dismissed)
 
 
-def names_this_server(memory: ServerMemory, other: Status) -> bool:
+def is_in_triad_with_local_server(memory: ServerHistory, other: ServerStatus) -> bool:
     """Return whether the other server belongs to a triad whose license names this server."""
-    return len(other.triad) > 1 and any(is_among(e, other.triad) for e in memory.own_addresses)
+    return len(other.triad) > 1 and any(
+        matches_any_server(e, other.triad) for e in memory.own_addresses
+    )
 
 
-def _is_self_or_partner(own: Status, other: Status) -> bool:
+def _is_self_or_partner(own: ServerStatus, other: ServerStatus) -> bool:
     is_self = (other.node, other.incarnation) == (own.node, own.incarnation)
     return is_self or _count_common(own, other) == 3
 
 
-def _count_common(own: Status, other: Status) -> int:
+def _count_common(own: ServerStatus, other: ServerStatus) -> int:
     """Count the servers that are named both in this server's license and in the other's."""
     counts = [
-        sum(is_among(name, b.triad) for name in a.triad) for a, b in ((own, other), (other, own))
+        sum(matches_any_server(name, b.triad) for name in a.triad)
+        for a, b in ((own, other), (other, own))
     ]
     # Lines without a port can match several names, so the lower count is the right one.
     return min(counts)
 
 
-def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
+def _has_same_seats(own: ServerStatus, memory: ServerHistory, other: ServerStatus) -> bool:
     """Whether the ``other`` server would grant the same seats as this server, which is ``own``.
 
     This rules out an unrelated server that has taken over a former server's address. ``other`` must
@@ -163,20 +168,20 @@ def _has_same_seats(own: Status, memory: ServerMemory, other: Status) -> bool:
         return False
     is_same_cluster = bool(other.cluster) and other.cluster in {own.cluster, memory.cluster}
     counts_alone = other.address not in memory.only_as_triad
-    return names_this_server(memory, other) or (is_same_cluster and counts_alone)
+    return is_in_triad_with_local_server(memory, other) or (is_same_cluster and counts_alone)
 
 
-def _serves(own: Status, other: Status, running: Sequence[Status]) -> bool:
+def _serves(own: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]) -> bool:
     if other.is_master:
         return True
     # A standby names its master also while that one holds back, so the master's own answer counts.
     if masters := [each for each in running if each.node == other.master]:
         return masters[0].is_master
     # Former partners name this server as their master until its stale key in etcd expires.
-    return bool(other.master) and not is_among(other.master, own.triad)
+    return bool(other.master) and not matches_any_server(other.master, own.triad)
 
 
-def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
+def _may_start(own: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]) -> bool:
     """Whether the former server ``other``, which has no master now, may soon have one.
 
     ``own`` is this server's status. ``running`` has the statuses of all former servers that run and
@@ -186,14 +191,14 @@ def _may_start(own: Status, other: Status, running: Sequence[Status]) -> bool:
         # Two single servers that start at the same time would each find the other not serving.
         # The alphabetical order breaks the tie. A triad goes before a single server.
         goes_first = len(own.triad) == 1 and other.triad[0] < own.triad[0]
-        return own.node in other.gives_way_to and goes_first
+        return own.node in other.defers_to and goes_first
     # Just after a machine has stopped, the other two may lack their quorum for a few seconds.
     return other.quorum or any(
-        e.node != other.node and is_among(e.node, other.triad) for e in running
+        e.node != other.node and matches_any_server(e.node, other.triad) for e in running
     )
 
 
-class Hold:
+class StartupGate:
     """Decides from its former servers' status replies whether a server must hold back.
 
     Times are seconds of `clock.elapsed_s`. ``memory`` is the state folder's record at the start.
@@ -204,43 +209,43 @@ class Hold:
         gives_way_to: The names of the servers for which it would hold back if they served.
     """
 
-    def __init__(self, memory: ServerMemory, started_at: float) -> None:
-        self.others = Others()
-        self.waits_for: Sequence[Status] = ()
-        self.gives_way_to = sorted(memory.awaited)
+    def __init__(self, memory: ServerHistory, started_at: float) -> None:
+        self.previous_servers = PreviousServerGroups()
+        self.blocked_by: Sequence[ServerStatus] = ()
+        self.defers_to = sorted(memory.awaited)
         self._awaited_at_start = memory.awaited
         self._started_at = started_at
         self._served_at = LONG_AGO
         self._is_free = False
 
     def update(
-        self, own: Status, memory: ServerMemory, answers: Sequence[Status], now: float
-    ) -> ServerMemory:
+        self, own: ServerStatus, memory: ServerHistory, answers: Sequence[ServerStatus], now: float
+    ) -> ServerHistory:
         """Set the attributes from the former servers' responses, and return the updated memory."""
-        running = sort_answers(own, memory, answers).running
+        running = classify_previous_servers(own, memory, answers).running
         left_triad = []
-        if len(own.triad) == 1 and now < self._started_at + LATE_NETWORK_S:
+        if len(own.triad) == 1 and now < self._started_at + NETWORK_STARTUP_GRACE_S:
             recent = [each for each in running if each.address in self._awaited_at_start]
             left_triad = [e for e in recent if len(e.triad) > 1 and _count_common(own, e)]
         if any(each.is_master for each in left_triad):
-            memory = memory.awaiting(self._awaited_at_start)
-        self.others = sort_answers(own, memory, answers)
-        memory = memory.without([each.address for each in self.others.returned])
+            memory = memory.with_awaited(self._awaited_at_start)
+        self.previous_servers = classify_previous_servers(own, memory, answers)
+        memory = memory.without_servers([each.address for each in self.previous_servers.rejoined])
         self._wait(memory.awaited, now)
         names = {e.node for e in running if e.address in memory.awaited or e in left_triad}
-        self.gives_way_to = sorted(names | memory.awaited)
+        self.defers_to = sorted(names | memory.awaited)
         return memory
 
     def _wait(self, awaited: Collection[str], now: float) -> None:
-        others = self.others
-        if others.serving:
+        others = self.previous_servers
+        if others.blocking:
             self._served_at = now
-            self.waits_for = others.serving
-        elif now >= self._served_at + LINGER_S:
+            self.blocked_by = others.blocking
+        elif now >= self._served_at + RESTART_GRACE_S:
             # Servers whose etcd is gone for good never elect a master, so this wait must end. Only
             # a master renews it.
             since = max(self._started_at, self._served_at)
-            electing = [e for e in others.starting if now < since + e.failover_s + ELECTION_S]
-            self.waits_for = () if self._is_free else electing
-        self.waits_for = [each for each in self.waits_for if each.address in awaited]
-        self._is_free = not self.waits_for
+            electing = [e for e in others.starting if now < since + e.failover_s + ELECTION_GRACE_S]
+            self.blocked_by = () if self._is_free else electing
+        self.blocked_by = [each for each in self.blocked_by if each.address in awaited]
+        self._is_free = not self.blocked_by

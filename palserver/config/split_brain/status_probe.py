@@ -20,17 +20,17 @@ from palclient.errors import LicenseFileError
 from palclient.licenses.file.reader import read_license_file
 from palclient.text.excerpt import escape_unprintable
 from palserver import clock
-from palserver.config.split_brain.startup_gate import Status
+from palserver.config.split_brain.startup_gate import ServerStatus
 from palserver.model.addresses import DEFAULT_PORTS
 from palserver.model.roles import ROLES
 from palserver.wire.guard import CLIENT_HEADER
 
-ANSWER_S = 5.0
-ANSWER_LIMIT_BYTES = 8_000_000
-FAILOVER_LIMIT_S = 600.0
-SERVER_LINE_LIMIT = 2_000
+PROBE_TIMEOUT_S = 5.0
+MAX_RESPONSE_BYTES = 8_000_000
+MAX_FAILOVER_S = 600.0
+MAX_SERVER_LINE_LENGTH = 2_000
 
-NO_ANSWER = (
+PROBE_ERRORS = (
     *(httpx.HTTPError, httpx.InvalidURL, OSError, LicenseFileError),
     *(ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError),
 )
@@ -41,11 +41,11 @@ NO_ANSWER = (
 _HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity", b"nonce": b"0"}
 
 
-async def ask_servers(addresses: Iterable[str], *, has_tls: bool) -> list[Status]:
+async def probe_servers(addresses: Iterable[str], *, has_tls: bool) -> list[ServerStatus]:
     """Ask the servers at ``addresses`` for their status, all at once, and return their answers.
 
     An address is ``port@host``, or ``@host`` to try all default ports. ``has_tls`` says whether
-    HTTPS is tried before HTTP. A server that does not answer within `ANSWER_S` seconds is left out.
+    HTTPS is tried before HTTP. A server that does not answer within `PROBE_TIMEOUT_S` seconds is left out.
     """
     async with asyncio.TaskGroup() as group:
         tasks = [
@@ -56,22 +56,22 @@ async def ask_servers(addresses: Iterable[str], *, has_tls: bool) -> list[Status
     return [status for task in tasks if (status := task.result())]
 
 
-async def _ask(address: str, port: str, *, has_tls: bool) -> Status | None:
+async def _ask(address: str, port: str, *, has_tls: bool) -> ServerStatus | None:
     status = None
-    with suppress(*NO_ANSWER):
-        async with asyncio.timeout(ANSWER_S):
+    with suppress(*PROBE_ERRORS):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
             host = address.partition("@")[2].strip("[]")
-            url, reply = await get_status(host, int(port), has_tls=has_tls)
-            status = read_status(address, reply)
-            metrics = (await get(url, "/metrics")).decode()
-            status = replace(status, features=read_valid_features(metrics, clock.wall_s()))
+            url, reply = await fetch_status(host, int(port), has_tls=has_tls)
+            status = parse_status(address, reply)
+            metrics = (await fetch_unverified(url, "/metrics")).decode()
+            status = replace(status, features=parse_unexpired_features(metrics, clock.wall_s()))
     return status
 
 
-def read_status(address: str, reply: Mapping[str, Any]) -> Status:
+def parse_status(address: str, reply: Mapping[str, Any]) -> ServerStatus:
     """Parse the JSON status ``reply`` of the server at ``address``, which may run any release.
 
-    Raises one of the exceptions in `NO_ANSWER` if the reply is not a license server's status.
+    Raises one of the exceptions in `PROBE_ERRORS` if the reply is not a license server's status.
     """
 
     def name(text: str) -> str:
@@ -81,7 +81,7 @@ def read_status(address: str, reply: Mapping[str, Any]) -> Status:
     triad = [name(each) for each in reply["triad"]]
     master = triad[ROLES.index(reply["master"])] if reply["master"] else ""
     hostid, key = _read_identity(reply) if len(triad) == 1 else ("", "")
-    return Status(
+    return ServerStatus(
         address=address,
         node=node,
         incarnation=int(reply["incarnation"]),
@@ -90,8 +90,8 @@ def read_status(address: str, reply: Mapping[str, Any]) -> Status:
         term=int(reply["term"]),
         master=node if reply["state"] == "master" else master,
         quorum=bool(reply["quorum"]),
-        failover_s=min(FAILOVER_LIMIT_S, float(reply["failover_s"])),
-        gives_way_to=[name(each) for each in reply.get("gives_way_to", ())],
+        failover_s=min(MAX_FAILOVER_S, float(reply["failover_s"])),
+        defers_to=[name(each) for each in reply.get("gives_way_to", ())],
         hostid=hostid,
         key=key,
     )
@@ -103,14 +103,16 @@ def _read_identity(reply: Mapping[str, Any]) -> tuple[str, str]:
     A server of any release that signs its responses sends that line first in ``license``. Others
     report their host ID since 0.7.0.
     """
-    line = escape_unprintable(reply.get("license", "").partition("\n")[0], limit=SERVER_LINE_LIMIT)
+    line = escape_unprintable(
+        reply.get("license", "").partition("\n")[0], limit=MAX_SERVER_LINE_LENGTH
+    )
     servers = read_license_file(line.encode()).servers if line else ()
     if servers:
         return servers[0].hostid, servers[0].key or ""
-    return escape_unprintable(reply.get("hostid", ""), limit=SERVER_LINE_LIMIT), ""
+    return escape_unprintable(reply.get("hostid", ""), limit=MAX_SERVER_LINE_LENGTH), ""
 
 
-def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:
+def parse_unexpired_features(metrics: str, wall_s: float) -> set[str] | None:
     """Return the features whose license has not ended, from the text of a server's metrics.
 
     The result is None if the metrics have no end dates.
@@ -121,36 +123,36 @@ def read_valid_features(metrics: str, wall_s: float) -> set[str] | None:
     return None
 
 
-async def get_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL, Any]:
+async def fetch_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL, Any]:
     """Ask a server for its status, and return the URL that has answered and the JSON reply.
 
-    Raises one of the exceptions in `NO_ANSWER` if no license server answers.
+    Raises one of the exceptions in `PROBE_ERRORS` if no license server answers.
 
     Both HTTP and HTTPS are tried; ``has_tls`` says which comes first.
     """
     url = httpx.URL(scheme="https" if has_tls else "http", host=host, port=port)
     try:
-        return url, json.loads(await get(url, "/v1/status"))
-    except NO_ANSWER:
+        return url, json.loads(await fetch_unverified(url, "/v1/status"))
+    except PROBE_ERRORS:
         url = url.copy_with(scheme="http" if has_tls else "https", port=port)
-        return url, json.loads(await get(url, "/v1/status"))
+        return url, json.loads(await fetch_unverified(url, "/v1/status"))
 
 
-async def get(url: httpx.URL, path: str) -> bytearray:
+async def fetch_unverified(url: httpx.URL, path: str) -> bytearray:
     """GET ``path`` from the server at ``url``, without checking its certificate.
 
-    Returns the body of the reply. Any failure raises one of the exceptions in `NO_ANSWER`.
+    Returns the body of the reply. Any failure raises one of the exceptions in `PROBE_ERRORS`.
     """
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False
     tls.verify_mode = ssl.CERT_NONE
     async with (
-        httpx.AsyncClient(verify=tls, trust_env=False, timeout=ANSWER_S) as http,
+        httpx.AsyncClient(verify=tls, trust_env=False, timeout=PROBE_TIMEOUT_S) as http,
         http.stream("GET", url.join(path), headers=_HEADERS) as response,
     ):
         content = bytearray()
         async for part in response.raise_for_status().aiter_raw():
             content += part
-            if len(content) > ANSWER_LIMIT_BYTES:
+            if len(content) > MAX_RESPONSE_BYTES:
                 raise ValueError("the answer is too long")
     return content

@@ -10,16 +10,16 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
-from palserver.licensing.rules.option_rules import rules_of
+from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.service import LicenseService
 from palserver.licensing.tracking.lingering import is_lingering
-from palserver.licensing.tracking.sharing import SUITE_PREFIX, feature_of
+from palserver.licensing.tracking.sharing import SUITE_PREFIX, get_feature
 from palserver.model.node_config import NodeConfig
-from palserver.model.requests import ADDRESS_MEMBER, Checkout
-from palserver.model.seats import SeatRecord, Table, Version, grant_of
+from palserver.model.requests import ADDRESS_KEY, Checkout
+from palserver.model.seats import RecordVersion, SeatRecord, SeatTable, require_grant
 
 
-class Denial(NamedTuple):
+class PredictedDenial(NamedTuple):
     """A checkout that a new license or options file would deny.
 
     ``reason`` is the type of the refusal, such as ``excluded``, and ``detail`` is its message.
@@ -30,50 +30,52 @@ class Denial(NamedTuple):
     detail: str
 
 
-class _NoLog:
+class _NullWriteLog:
     """A `WriteLog` that stores nothing, for the preview of a new license or options file."""
 
     term = 1
-    next_version = Version(1, 1)
+    next_version = RecordVersion(1, 1)
 
-    def unconfirmed_records(self) -> int:
+    def count_pending_records(self) -> int:
         return 0
 
 
-def rehearse(config: NodeConfig, held: Iterable[SeatRecord], wall_s: float) -> dict[str, Denial]:
+def preview_denials(
+    config: NodeConfig, held: Iterable[SeatRecord], wall_s: float
+) -> dict[str, PredictedDenial]:
     """Return the present holders whom ``config`` would deny if they asked again, by checkout id.
 
     ``held`` has the record of the first seat of each checkout. The checkouts are replayed in the
     order in which they were granted. If ``config`` has 3 seats for 5 holders, the last 2 are
     denied.
     """
-    table = Table(config.features, now=0.0)
-    log = _NoLog()
-    rules = rules_of(config.options, config.lines) if config.options else None
+    table = SeatTable(config.features, now=0.0)
+    log = _NullWriteLog()
+    rules = build_option_rules(config.options, config.lines) if config.options else None
     config = replace(config, wall_epoch_s=wall_s)
-    service = LicenseService(config, table, log, failover=0.0, now=0.0, rules=rules)
+    service = LicenseService(config, table, log, failover_s=0.0, now=0.0, rules=rules)
     denied = {}
     for seat in sorted(held, key=lambda seat: seat.seq):
-        grant = grant_of(seat)
+        grant = require_grant(seat)
         # A component brings the seat of its suite along.
-        if feature_of(seat) not in config.features or grant.id.startswith(SUITE_PREFIX):
+        if get_feature(seat) not in config.features or grant.id.startswith(SUITE_PREFIX):
             continue
         if is_lingering(grant):
             continue
         request = Checkout(
             id=grant.id,
-            feature=feature_of(seat),
+            feature=get_feature(seat),
             version=grant.version,
             count=grant.count,
             holder=grant.holder,
-            address=str(grant.client.get(ADDRESS_MEMBER, "")),
+            address=str(grant.holder_with_metadata.get(ADDRESS_KEY, "")),
             for_s=max(0.0, grant.borrowed_until - wall_s),
         )
-        decision = service.serve(request, waited_s=0.0, now=0.0)
+        decision = service.handle_request(request, waited_s=0.0, now=0.0)
         table.apply(decision.records, 0.0)
-        log.next_version = Version(1, log.next_version.op + 1)
-        if decision.reply.status >= 400:
-            body = decision.reply.body
+        log.next_version = RecordVersion(1, log.next_version.op + 1)
+        if decision.response.status >= 400:
+            body = decision.response.body
             reason = str(body["type"]).rpartition(":")[2]
-            denied[grant.id] = Denial(request, reason, str(body["detail"]))
+            denied[grant.id] = PredictedDenial(request, reason, str(body["detail"]))
     return denied

@@ -25,7 +25,7 @@ WRONG_HOST = -9
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Objection:
+class LicenseRejection:
     """The reason why a server refuses to start with a license file.
 
     Attributes:
@@ -43,7 +43,9 @@ class Objection:
         return f"{self.path or 'license file'}, line {self.line}: {self.reason} ({self.code})"
 
 
-def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Objection | None:
+def check_license_file(
+    license_file: LicenseFile, local_hostids: Collection[str]
+) -> LicenseRejection | None:
     """Return why a machine with ``own_hostids`` may not serve a license file, or None (T12).
 
     There are three reasons:
@@ -54,35 +56,37 @@ def objection(license_file: LicenseFile, own_hostids: Collection[str]) -> Object
       has a signature in palclient's own form, and ``palclient[signing]`` is installed.
     """
     if license_file.server_errors:
-        return _server_error(license_file)
-    if not any(is_hostid_of(server.hostid, own_hostids) for server in license_file.servers):
-        own = " or ".join(sorted(own_hostids)) or "which has none"
+        return _check_server_lines(license_file)
+    if not any(is_hostid_of(server.hostid, local_hostids) for server in license_file.servers):
+        own = " or ".join(sorted(local_hostids)) or "which has none"
         reason = f"No SERVER line has the host ID of this machine, {own}."
-        return _object_to_servers(license_file, WRONG_HOST, reason)
-    for line in altered_lines(license_file):
+        return _reject_server_lines(license_file, WRONG_HOST, reason)
+    for line in find_tampered_lines(license_file):
         reason = (
             f"The signature of {line.name} does not fit: the line, or a host ID of a SERVER line,"
             " was changed after it was signed."
         )
-        return Objection(code=BAD_SIGNATURE, path=license_file.path, line=line.line, reason=reason)
+        return LicenseRejection(
+            code=BAD_SIGNATURE, path=license_file.path, line=line.line, reason=reason
+        )
     return None
 
 
-def _server_error(license_file: LicenseFile) -> Objection | None:
+def _check_server_lines(license_file: LicenseFile) -> LicenseRejection | None:
     """Return an objection for the first error on a SERVER line; None if there is no such error."""
     for error in license_file.server_errors:
         path = license_file.path
         line = error.line
-        return Objection(code=BAD_FILE, path=path, line=line, reason=error.message)
+        return LicenseRejection(code=BAD_FILE, path=path, line=line, reason=error.message)
     return None
 
 
-def _object_to_servers(license_file: LicenseFile, code: int, reason: str) -> Objection:
+def _reject_server_lines(license_file: LicenseFile, code: int, reason: str) -> LicenseRejection:
     line = license_file.servers[0].line if license_file.servers else 1
-    return Objection(code=code, path=license_file.path, line=line, reason=reason)
+    return LicenseRejection(code=code, path=license_file.path, line=line, reason=reason)
 
 
-def altered_lines(license_file: LicenseFile) -> list[FeatureLine | PackageLine]:
+def find_tampered_lines(license_file: LicenseFile) -> list[FeatureLine | PackageLine]:
     """Return the FEATURE and PACKAGE lines whose signature is wrong or missing.
 
     The list is empty if no line has a signature of palclient's form, or if the optional dependency

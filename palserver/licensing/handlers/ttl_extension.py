@@ -12,18 +12,23 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from palserver.model.limits import SEATS_LIMIT
-from palserver.model.seats import SeatRecord, Table, Version, grant_of
+from palserver.model.limits import MAX_SEATS_PER_CHECKOUT
+from palserver.model.seats import RecordVersion, SeatRecord, SeatTable, require_grant
 
-LENGTHENED_AT_ONCE = 100
+MAX_EXTENSIONS_PER_REQUEST = 100
 """The most leases that get a longer ttl in one request, so that their records fit one write.
 
 The other leases get it at later renewals.
 """
 
 
-def lengthened(
-    table: Table, ids: Iterable[str], version: Version, *, usual_s: float, grown_s: float
+def build_ttl_extensions(
+    table: SeatTable,
+    ids: Iterable[str],
+    version: RecordVersion,
+    *,
+    default_ttl_s: float,
+    extended_ttl_s: float,
 ) -> dict[str, tuple[SeatRecord, ...]]:
     """Return new records, by checkout id, that raise the ttl of the leases ``ids`` to ``grown_s``.
 
@@ -33,14 +38,14 @@ def lengthened(
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0
-    for grant in map(grant_of, filter(None, map(table.holding, ids))):
+    for grant in map(require_grant, filter(None, map(table.first_seat, ids))):
         # A ttl below the default can only be the client's own wish. This test also covers leases
         # from release 0.3.0, which did not store what the client asked for.
-        if grant.borrowed_until or not usual_s <= grant.ttl_s < grown_s:
+        if grant.borrowed_until or not default_ttl_s <= grant.ttl_s < extended_ttl_s:
             continue
-        if (ttl_s := min(grown_s, grant.asked_ttl_s)) > grant.ttl_s:
-            records[grant.id] = table.freed(grant.id, version, replace(grant, ttl_s=ttl_s))
+        if (ttl_s := min(extended_ttl_s, grant.requested_ttl_s)) > grant.ttl_s:
+            records[grant.id] = table.plan_release(grant.id, version, replace(grant, ttl_s=ttl_s))
             seats += grant.count
-        if len(records) >= LENGTHENED_AT_ONCE or seats >= SEATS_LIMIT:
+        if len(records) >= MAX_EXTENSIONS_PER_REQUEST or seats >= MAX_SEATS_PER_CHECKOUT:
             break
     return records

@@ -13,44 +13,44 @@ from hashlib import sha256
 from typing import Any, Literal
 
 from palserver.licensing.rules.option_rules import OptionRules
-from palserver.licensing.tracking.expiry import EndTimes
+from palserver.licensing.tracking.expiry import LeaseExpirySchedule
 from palserver.licensing.tracking.lingering import LINGER_PREFIX
-from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, WaitQueue
+from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, CheckoutWaitQueue
 from palserver.licensing.tracking.removal import REMOVED_POOL
-from palserver.licensing.tracking.seat_counts import SeatCounts
-from palserver.licensing.tracking.sharing import SHARER_POOL_PREFIX, SUITE_PREFIX
+from palserver.licensing.tracking.seat_counts import HeldSeatCounts
+from palserver.licensing.tracking.sharing import MEMBER_POOL_PREFIX, SUITE_PREFIX
 from palserver.model import license_lines, timing
 from palserver.model.node_config import NodeConfig
-from palserver.model.problems import utc_text
+from palserver.model.problems import format_utc
 from palserver.model.requests import Checkout
-from palserver.model.seats import Grant, SeatRecord, Table
+from palserver.model.seats import SeatGrant, SeatRecord, SeatTable
 
-PAGE_LIMIT = 500
+MAX_PAGE_ENTRIES = 500
 """The most entries on one page of the reply to ``/v1/usage``.
 
 Other requests wait while a page is made, and this keeps their wait to about 10 ms.
 """
 
-REMEMBERED_ENTRIES = 10 * PAGE_LIMIT
+MAX_CACHED_ENTRIES = 10 * MAX_PAGE_ENTRIES
 """How many holders' entries for ``/v1/usage`` are cached; monitoring tools ask repeatedly."""
 
-POSITIONS = 10**10
+POSITIONS_PER_FEATURE = 10**10
 """The factor that combines a feature's number and a seat's number into one position.
 
 A client names a position to say where the next page of ``/v1/usage`` starts. It is the feature's
 number times this value, plus the seat's number. No feature has this many seats.
 """
 
-SKIPPED_AS_ONE = 20
+SKIPPED_SEATS_PER_ENTRY = 20
 """How many skipped seats count as one entry towards the size of a page of ``/v1/usage``.
 
 A checkout of several seats is listed under its first seat, and its other seats are skipped.
 Skipping takes time too, so it must count, or a page with large checkouts would take too long.
 """
 
-Part = Literal["", "holders", "lingering", "queue"]
+Section = Literal["", "holders", "lingering", "queue"]
 
-MadeEntries = dict[int, tuple[SeatRecord, Mapping[str, object]]]
+EntryCache = dict[int, tuple[SeatRecord, Mapping[str, object]]]
 """A cache of the holders' entries for ``/v1/usage``, by Python's ``id`` of the seat's record.
 
 A record is never changed, only replaced, so an entry cannot become outdated.
@@ -58,7 +58,7 @@ A record is never changed, only replaced, so an entry cannot become outdated.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UsageReport:
+class UsageReportBuilder:
     """Makes the reply to ``/v1/usage``, which lists each feature with its holders and its queue.
 
     Attributes:
@@ -71,15 +71,15 @@ class UsageReport:
     """
 
     config: NodeConfig
-    table: Table
-    queue: WaitQueue
-    ends: EndTimes
-    counts: SeatCounts | None
+    table: SeatTable
+    queue: CheckoutWaitQueue
+    expiry_schedule: LeaseExpirySchedule
+    counts: HeldSeatCounts | None
     rules: OptionRules | None
-    shows_ids: bool = True
-    made: MadeEntries = field(default_factory=dict)
+    show_ids: bool = True
+    entry_cache: EntryCache = field(default_factory=dict)
 
-    def page(self, after: int | None, now: float) -> dict[str, object]:
+    def build_page(self, after: int | None, now: float) -> dict[str, object]:
         """Return one page of the list of features and holders, as the reply to ``/v1/usage``.
 
         Args:
@@ -90,28 +90,30 @@ class UsageReport:
         """
         pools: dict[str, dict[str, Any]] = {}
         if after is None:
-            pools = {feature: self._pool(feature, now) for feature in self.config.features}
+            pools = {
+                feature: self._summarize_pool(feature, now) for feature in self.config.features
+            }
         body: dict[str, object] = {}
-        room: float = PAGE_LIMIT
-        for position, feature, part, entry in self._entries(after or 0, now):
+        room: float = MAX_PAGE_ENTRIES
+        for position, feature, part, entry in self._iter_entries(after or 0, now):
             if room <= 0 and part != "queue":
                 body["next"] = position
                 break
             if entry is None:
-                room -= 1 / SKIPPED_AS_ONE
+                room -= 1 / SKIPPED_SEATS_PER_ENTRY
                 continue
             pool = pools.get(feature)
             if pool is None:
-                pool = pools[feature] = self._pool(feature, now)
+                pool = pools[feature] = self._summarize_pool(feature, now)
             if part:
                 pool[part].append(entry)
             # Pools without holders count as well, but the clients without pages get all of them.
             room -= 1 if part or after is not None else 0
         return {"features": list(pools.values()), **body}
 
-    def _entries(
+    def _iter_entries(
         self, after: int, now: float
-    ) -> Iterator[tuple[int, str, Part, Mapping[str, object] | None]]:
+    ) -> Iterator[tuple[int, str, Section, Mapping[str, object] | None]]:
         """Yield the contents of the usage report, item by item, from the position ``after``.
 
         Each item has four values:
@@ -124,24 +126,26 @@ class UsageReport:
            checkout, which are not listed.
         """
         first = 0
-        for feature in self._features():
+        for feature in self._list_features():
             begin = max(after - first, 0)
             if begin == 0:
                 yield first, feature, "", {}
-            if begin < POSITIONS:
-                for seat in self.table.held_in(feature, begin):
-                    if known := self.made.get(id(seat)):
+            if begin < POSITIONS_PER_FEATURE:
+                for seat in self.table.held_seats(feature, begin):
+                    if known := self.entry_cache.get(id(seat)):
                         yield first + seat.index, feature, "holders", known[1]
                     else:
-                        yield first + seat.index, feature, *self._holder(seat, now)
-                for request in self.queue.first(feature, PAGE_LIMIT):
-                    place = self.table.holding(QUEUED_PREFIX + request.id)
+                        yield first + seat.index, feature, *self._describe_seat(seat, now)
+                for request in self.queue.peek(feature, MAX_PAGE_ENTRIES):
+                    place = self.table.first_seat(QUEUED_PREFIX + request.id)
                     if place is not None and place.grant is not None:
-                        entry = self._entry(request.id, request, place.grant.granted_at)
-                        yield first + POSITIONS, feature, "queue", entry
-            first += POSITIONS
+                        entry = self._build_entry(request.id, request, place.grant.granted_at)
+                        yield first + POSITIONS_PER_FEATURE, feature, "queue", entry
+            first += POSITIONS_PER_FEATURE
 
-    def _holder(self, seat: SeatRecord, now: float) -> tuple[Part, Mapping[str, object] | None]:
+    def _describe_seat(
+        self, seat: SeatRecord, now: float
+    ) -> tuple[Section, Mapping[str, object] | None]:
         """Return the name of the usage report's list for a held seat, and the entry for that list.
 
         The name is "lingering" for a seat that lingers or is borrowed, as in FLEXnet, and otherwise
@@ -150,51 +154,55 @@ class UsageReport:
         """
         grant = seat.grant
         # A checkout is listed once, under its first seat.
-        if grant is None or self.table.holding(grant.id) is not seat:
+        if grant is None or self.table.first_seat(grant.id) is not seat:
             return "holders", None
-        entry = self._entry(grant.id.removeprefix(LINGER_PREFIX), grant, grant.granted_at)
+        entry = self._build_entry(grant.id.removeprefix(LINGER_PREFIX), grant, grant.granted_at)
         if grant.borrowed_until:
             # As lmstat reports it: the seat lingers at the server.
             left_s = grant.borrowed_until - self.config.wall_epoch_s - now
-            until = {**entry, "borrowed_until": utc_text(grant.borrowed_until)}
-            return "lingering", until | _linger(left_s, grant.borrowed_until - grant.granted_at)
+            until = {**entry, "borrowed_until": format_utc(grant.borrowed_until)}
+            return "lingering", until | _linger_fields(
+                left_s, grant.borrowed_until - grant.granted_at
+            )
         if not grant.id.startswith(LINGER_PREFIX):
-            if len(self.made) >= REMEMBERED_ENTRIES:
-                self.made.clear()
-            self.made[id(seat)] = seat, entry
+            if len(self.entry_cache) >= MAX_CACHED_ENTRIES:
+                self.entry_cache.clear()
+            self.entry_cache[id(seat)] = seat, entry
             return "holders", entry
-        total_s = timing.held_s(grant.ttl_s)
-        end = self.ends.end(grant.id, default=now + total_s)
-        return "lingering", {**entry, **_linger(end - now, total_s)}
+        total_s = timing.with_drift_margin_s(grant.ttl_s)
+        end = self.expiry_schedule.get_expiry(grant.id, default=now + total_s)
+        return "lingering", {**entry, **_linger_fields(end - now, total_s)}
 
-    def _entry(self, grant_id: str, asked: Checkout | Grant, since_s: float) -> dict[str, object]:
+    def _build_entry(
+        self, grant_id: str, asked: Checkout | SeatGrant, since_s: float
+    ) -> dict[str, object]:
         checkout_id = grant_id.removeprefix(SUITE_PREFIX)
         return {
-            "id": checkout_id if self.shows_ids else opaque_id(checkout_id),
+            "id": checkout_id if self.show_ids else opaque_id(checkout_id),
             "holder": dict(asked.holder),
             "count": asked.count,
-            "since": utc_text(since_s),
+            "since": format_utc(since_s),
             "version": asked.version,
         }
 
     # --- pools ------------------------------------------------------------------------------------
 
-    def pools(self, now: float) -> list[dict[str, Any]]:
+    def summarize_pools(self, now: float) -> list[dict[str, Any]]:
         """Return the seat counts of each feature, such as how many are licensed and in use."""
-        return [self._pool(feature, now) for feature in self._features()]
+        return [self._summarize_pool(feature, now) for feature in self._list_features()]
 
-    def _features(self) -> list[str]:
+    def _list_features(self) -> list[str]:
         """Return the licensed features, and formerly licensed features that still have holders."""
-        internal = QUEUE_POOL_PREFIX, SHARER_POOL_PREFIX, REMOVED_POOL
-        others = [name for name in self.table.other_pools() if not name.startswith(internal)]
-        return [*self.config.features, *filter(self.table.in_use, others)]
+        internal = QUEUE_POOL_PREFIX, MEMBER_POOL_PREFIX, REMOVED_POOL
+        others = [name for name in self.table.unlicensed_pools() if not name.startswith(internal)]
+        return [*self.config.features, *filter(self.table.seats_in_use, others)]
 
-    def _pool(self, feature: str, now: float) -> dict[str, Any]:
-        reservations = self._reservations(feature)
+    def _summarize_pool(self, feature: str, now: float) -> dict[str, Any]:
+        reservations = self._list_unused_reservations(feature)
         pool: dict[str, Any] = {
             "feature": feature,
             "total": self.config.features.get(feature, 0),
-            "in_use": self.table.in_use(feature),
+            "in_use": self.table.seats_in_use(feature),
             "reserved": sum(int(str(each["count"])) for each in reservations),
             "queued": self.queue.length(feature),
             "holders": [],
@@ -205,17 +213,19 @@ class UsageReport:
         lines = self.config.lines.get(feature)
         if lines:
             max_overdraft = self.rules.max_overdraft(feature) if self.rules else None
-            pool |= license_lines.summary(lines, self.config.wall_epoch_s + now, max_overdraft)
+            pool |= license_lines.summarize_pool(
+                lines, self.config.wall_epoch_s + now, max_overdraft
+            )
         return pool
 
-    def _reservations(self, feature: str) -> list[dict[str, object]]:
+    def _list_unused_reservations(self, feature: str) -> list[dict[str, object]]:
         """Return type, name and unused seats of each RESERVE line that still has unused seats."""
         if self.counts is None:
             return []
-        left = self.counts.reservations(feature).by_line()
+        left = self.counts.reservations(feature).unused_by_line()
         return [
             {"type": rule.type, "name": rule.name, "count": left[rule.line]}
-            for rule in self.counts.rules.reservations(feature)
+            for rule in self.counts.rules.reserve_rules(feature)
             if left[rule.line]
         ]
 
@@ -229,5 +239,5 @@ def opaque_id(checkout_id: str) -> str:
     return f"seat-{sha256(checkout_id.encode()).hexdigest()[:16]}"
 
 
-def _linger(left_s: float, total_s: float) -> dict[str, object]:
+def _linger_fields(left_s: float, total_s: float) -> dict[str, object]:
     return {"linger_s": round(max(left_s, 0.0), 3), "linger_total_s": round(total_s, 3)}

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from palserver.licensing.rules.option_rules import OptionRules
-from palserver.model.license_lines import LicensedLine, covers
+from palserver.model.license_lines import PoolLine, covers_version
 from palserver.model.node_config import NodeConfig
-from palserver.model.problems import Outcome, problem
+from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
-from palserver.model.seats import Grant
+from palserver.model.seats import SeatGrant
 from palserver.model.timing import HOUR_S, NEVER
 
 DEFAULT_BORROW_S = 168 * HOUR_S
@@ -22,30 +22,30 @@ DEFAULT_BORROW_S = 168 * HOUR_S
 It also applies to a feature that the fake triad serves without a license file.
 """
 
-LONGEST_LOAN_S = 3650 * 24 * HOUR_S
+MAX_BORROW_S = 3650 * 24 * HOUR_S
 """The longest loan that a request can ask for: ten years."""
 
 
-def borrow_refusal(
+def check_borrow_allowed(
     request: Checkout, config: NodeConfig, rules: OptionRules | None
-) -> Outcome | None:
+) -> ApiResponse | None:
     """Return a refusal if the client may not borrow the requested feature; otherwise None."""
     feature = request.feature
     lines = config.lines.get(request.feature, ())
-    if config.why_no_loans:
-        return problem("not-borrowable", config.why_no_loans, feature=feature)
-    refused = rules.borrow_refusal(feature, request.client) if rules else None
+    if config.borrowing_disabled_reason:
+        return problem_response("not-borrowable", config.borrowing_disabled_reason, feature=feature)
+    refused = rules.check_borrow_access(feature, request.client) if rules else None
     if refused is None and rules and not rules.max_borrow_s(feature):
         detail = f"The options file allows no time for {feature!r} (MAX_BORROW_HOURS)."
-        refused = problem("not-borrowable", detail, feature=feature)
-    if refused is not None or not lines or any(line.borrow_s for line in lines):
+        refused = problem_response("not-borrowable", detail, feature=feature)
+    if refused is not None or not lines or any(line.max_borrow_s for line in lines):
         return refused
     detail = f"No license line of {feature!r} has the keyword BORROW."
-    return problem("not-borrowable", detail, feature=feature)
+    return problem_response("not-borrowable", detail, feature=feature)
 
 
-def borrowed_until(
-    request: Checkout, lines: Iterable[LicensedLine], rules: OptionRules | None, wall_s: float
+def compute_borrow_expiry(
+    request: Checkout, lines: Iterable[PoolLine], rules: OptionRules | None, wall_s: float
 ) -> float:
     """Return when a loan that begins at ``wall_s`` ends, in seconds since 1970.
 
@@ -53,8 +53,8 @@ def borrowed_until(
     MAX_BORROW_HOURS of the options file, and the BORROW hours and end date of each license line in
     ``lines``.
     """
-    lines = [line for line in lines if line.borrow_s and line.is_valid_at(wall_s)]
-    longest_s = min((line.borrow_s for line in lines), default=DEFAULT_BORROW_S)
+    lines = [line for line in lines if line.max_borrow_s and line.is_valid_at(wall_s)]
+    longest_s = min((line.max_borrow_s for line in lines), default=DEFAULT_BORROW_S)
     if rules is not None:
         longest_s = min(longest_s, rules.max_borrow_s(request.feature))
     end = min((line.until_s for line in lines), default=NEVER)
@@ -67,18 +67,18 @@ def borrow_limit_s(
     """Return the longest loan that BORROW and the options file allow this client; 0 for none."""
     lines = config.lines.get(request.feature, ())
     fitting = [
-        line.borrow_s
+        line.max_borrow_s
         for line in lines
-        if line.borrow_s and line.is_valid_at(wall_s) and covers(line, request.version)
+        if line.max_borrow_s and line.is_valid_at(wall_s) and covers_version(line, request.version)
     ]
     longest_s = max(fitting, default=0.0) if lines else DEFAULT_BORROW_S
-    if not longest_s or borrow_refusal(request, config, rules):
+    if not longest_s or check_borrow_allowed(request, config, rules):
         return 0.0
-    return min(longest_s, rules.max_borrow_s(request.feature) if rules else NEVER, LONGEST_LOAN_S)
+    return min(longest_s, rules.max_borrow_s(request.feature) if rules else NEVER, MAX_BORROW_S)
 
 
-def loan_shared_by(
-    request: Checkout, line: LicensedLine | None, config: NodeConfig
+def borrow_sharing_fields(
+    request: Checkout, line: PoolLine | None, config: NodeConfig
 ) -> list[str] | None:
     """Return the fields, such as user and host, in which programs must agree to share a loan.
 
@@ -98,7 +98,7 @@ def loan_shared_by(
     return sorted({member for each in lines for member in each.shared_by or ()})
 
 
-def may_take_over(request: Checkout, held: Grant) -> bool:
+def can_take_over(request: Checkout, held: SeatGrant) -> bool:
     """Whether ``request`` may take over the seats of ``held``, the checkout that it replaces (B7).
 
     If ``held`` is a lease, the request must be for a loan, with the same holder and the same number
@@ -114,14 +114,14 @@ def may_take_over(request: Checkout, held: Grant) -> bool:
     return is_enough and is_same_user_and_host(request, held)
 
 
-def is_same_user_and_host(request: Checkout, held: Grant) -> bool:
+def is_same_user_and_host(request: Checkout, held: SeatGrant) -> bool:
     """Whether a request comes from the user and the computer that hold a checkout."""
     return all(held.holder.get(name) == request.holder.get(name) for name in ("user", "host"))
 
 
-def below_lowwater(
+def check_borrow_lowwater(
     request: Checkout, total: int, borrowed: int, rules: OptionRules
-) -> Outcome | None:
+) -> ApiResponse | None:
     """Return a refusal if a loan would leave fewer unborrowed seats than BORROW_LOWWATER demands.
 
     With a ``total`` of 10 seats and a BORROW_LOWWATER of 3, at most 7 can be borrowed.
@@ -134,4 +134,4 @@ def below_lowwater(
         f" line {rule.line} of the options file); {borrowed} are borrowed,"
         f" {request.count} more were requested."
     )
-    return problem("borrow-lowwater", detail, feature=request.feature, total=total)
+    return problem_response("borrow-lowwater", detail, feature=request.feature, total=total)

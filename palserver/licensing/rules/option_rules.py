@@ -17,26 +17,26 @@ from palclient.licenses.options.names import RuleTarget, is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matcher
 from palclient.licenses.versions import version_key
 from palserver.licensing.rules.reservations import ReserveLines
-from palserver.model.addresses import plain_address
-from palserver.model.license_lines import LicensedLine
-from palserver.model.problems import Outcome, problem
-from palserver.model.requests import ADDRESS_MEMBER, Checkout
+from palserver.model.addresses import normalize_ip_address
+from palserver.model.license_lines import PoolLine
+from palserver.model.problems import ApiResponse, problem_response
+from palserver.model.requests import ADDRESS_KEY, Checkout
 from palserver.model.timing import HOUR_S
 
 Holder = Mapping[str, object]
 """A client as the rules see it: its user, host, display and address."""
 
-_MEMBERS = ("user", "host", "display", ADDRESS_MEMBER)
-_line = attrgetter("line")
+_CLIENT_FIELDS = ("user", "host", "display", ADDRESS_KEY)
+_line_number = attrgetter("line")
 
-COUNTING = ("MAX", "RESERVE", "LINGER")
+COUNTED_KEYWORDS = ("MAX", "RESERVE", "LINGER")
 """The keywords of the rules for which the server must count who holds which seats."""
 
 DEFAULT_ADDRESS = "127.0.0.1"
 """The address of a client for which the server has noted none."""
 
 
-class Limit(NamedTuple):
+class MaxSeatLimit(NamedTuple):
     """One limit from a MAX line: the holders that it names may together have ``seats`` seats.
 
     ``line`` is the line's number in the options file. A line for ALL_USERS or ALL_GROUPS makes a
@@ -49,14 +49,16 @@ class Limit(NamedTuple):
     seats: int
 
 
-class HolderKind(NamedTuple):
+class HolderQuotas(NamedTuple):
     """The MAX limits and the RESERVE lines that apply to a holder, in the order of the file."""
 
-    limits: tuple[Limit, ...]
-    reserves: ReserveLines
+    limits: tuple[MaxSeatLimit, ...]
+    reserve_lines: ReserveLines
 
 
-def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) -> OptionRules:
+def build_option_rules(
+    options: OptionsFile, lines: Mapping[str, Sequence[PoolLine]]
+) -> OptionRules:
     """Return the rules of an options file for the pools with these license lines."""
     return OptionRules(
         options,
@@ -67,14 +69,16 @@ def rules_of(options: OptionsFile, lines: Mapping[str, Sequence[LicensedLine]]) 
     )
 
 
-def _versions_for_rules(pool: Sequence[LicensedLine]) -> set[str]:
+def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
     """Return the versions of a pool's license lines that a rule with ``VERSION=`` may name.
 
     A rule such as ``MAX 2 DRAW:VERSION=2.0 USER ann`` applies to the whole pool if its version is
     in the result, and is ignored otherwise. The versions of rivals are left out. So a rule for a
     rival's version cannot restrict the users of the winning order.
     """
-    return {line.version for line in pool if not line.rival} or {line.version for line in pool}
+    return {line.version for line in pool if not line.overlap_rank} or {
+        line.version for line in pool
+    }
 
 
 class OptionRules:
@@ -103,30 +107,32 @@ class OptionRules:
         self._suites = suites or {}
         self._by_keyword: dict[tuple[str | None, str], list[OptionRule]] = {}
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
-        self._for_each: dict[str | None, list[OptionRule]] = {}
+        self._default_max_rules: dict[str | None, list[OptionRule]] = {}
         for rule in filter(self._covers_version, options.enforced_rules):
             self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
             if rule.limits_each:
-                self._for_each.setdefault(rule.feature, []).append(rule)
+                self._default_max_rules.setdefault(rule.feature, []).append(rule)
             elif rule.type and rule.name:
                 key = rule.feature, rule.keyword, (rule.type, rule.name)
                 self._by_target.setdefault(key, []).append(rule)
-        groups = [(group.kind, group.name) for group in options.groups if self._for_each]
+        groups = [(group.kind, group.name) for group in options.groups if self._default_max_rules]
         self._matcher = make_matcher(options, [*(key[2] for key in self._by_target), *groups])
         # Whether any rule depends on who holds what.
-        self.needs_counts = any(rule.keyword in COUNTING for rule in options.rules)
-        self._targets = lru_cache(maxsize=10_000)(self._find_targets)
-        self._kind = lru_cache(maxsize=10_000)(self._find_kind)
+        self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
+        self._cached_targets = lru_cache(maxsize=10_000)(self._find_targets)
+        self._cached_quotas = lru_cache(maxsize=10_000)(self._find_quotas)
         self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
-        self.reserved_of_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
+        self.count_reserved_for_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
 
-    def refusal(self, feature: str, holder: Holder) -> Outcome | None:
+    def check_access(self, feature: str, holder: Holder) -> ApiResponse | None:
         """Return a refusal if EXCLUDE or INCLUDE bars this holder from a feature, or else None."""
-        return self._barred(feature, holder, ("EXCLUDE", "EXCLUDEALL"), ("INCLUDE", "INCLUDEALL"))
+        return self._check_access_lists(
+            feature, holder, ("EXCLUDE", "EXCLUDEALL"), ("INCLUDE", "INCLUDEALL")
+        )
 
-    def _barred(
+    def _check_access_lists(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
-    ) -> Outcome | None:
+    ) -> ApiResponse | None:
         """Return a refusal if the rules with these keywords bar a holder; otherwise None.
 
         A holder is barred if a rule with a keyword in ``exclude`` names it. It is also barred if
@@ -136,19 +142,21 @@ class OptionRules:
         included = self._rules_for(feature, *include)
         if not (excluded or included):
             return None
-        targets = self._targets(*map(holder.get, _MEMBERS))
-        if rule := min(self._matching(feature, exclude, targets), key=_line, default=None):
+        targets = self._cached_targets(*map(holder.get, _CLIENT_FIELDS))
+        if rule := min(
+            self._matching_rules(feature, exclude, targets), key=_line_number, default=None
+        ):
             detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
-            return problem("excluded", detail, feature=feature)
-        if included and not any(self._matching(feature, include, targets)):
+            return problem_response("excluded", detail, feature=feature)
+        if included and not any(self._matching_rules(feature, include, targets)):
             lines = ", ".join(str(rule.line) for rule in included[:10])
             detail = f"The options file includes only others (line {lines})."
-            return problem("not-included", detail, feature=feature)
+            return problem_response("not-included", detail, feature=feature)
         return None
 
-    def borrow_refusal(self, feature: str, holder: Holder) -> Outcome | None:
+    def check_borrow_access(self, feature: str, holder: Holder) -> ApiResponse | None:
         """Refuse a holder whom EXCLUDE_BORROW or INCLUDE_BORROW bars from borrowing."""
-        return self._barred(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
+        return self._check_access_lists(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:
         """Return the longest loan that MAX_BORROW_HOURS allows, in seconds; infinite without it.
@@ -168,7 +176,7 @@ class OptionRules:
         rules = self._rules_for(feature, "BORROW_LOWWATER")
         return max(rules, key=lambda rule: rule.count or 0, default=None)
 
-    def reservations(self, feature: str) -> Sequence[OptionRule]:
+    def reserve_rules(self, feature: str) -> Sequence[OptionRule]:
         """The RESERVE lines of a feature."""
         return self._rules_for(feature, "RESERVE")
 
@@ -179,18 +187,18 @@ class OptionRules:
         which the feature is a component.
         """
         suites = self._suites.get(feature, ())
-        rules = [each for each in self.reservations(feature) if each.feature not in suites]
+        rules = [each for each in self.reserve_rules(feature) if each.feature not in suites]
         return sum(rule.count or 0 for rule in rules if rule.qualifier is None)
 
-    def is_counting(self, feature: str) -> bool:
+    def has_max_or_reserve(self, feature: str) -> bool:
         """Whether the feature has a MAX or RESERVE rule, so that its holders must be counted."""
         return bool(self._rules_for(feature, "MAX", "RESERVE"))
 
-    def needs_counts_of(self, feature: str) -> bool:
+    def needs_counts_for(self, feature: str) -> bool:
         """Whether the feature has a MAX, RESERVE or LINGER rule."""
-        return bool(self._rules_for(feature, *COUNTING))
+        return bool(self._rules_for(feature, *COUNTED_KEYWORDS))
 
-    def kind(self, feature: str, holder: Holder) -> HolderKind:
+    def get_quotas(self, feature: str, holder: Holder) -> HolderQuotas:
         """Return the MAX limits and the RESERVE lines of a feature that apply to this holder.
 
         A MAX line that names a user exempts that user from later MAX lines for ALL_USERS. The same
@@ -198,7 +206,7 @@ class OptionRules:
         DRAW USER ALL_USERS``, ann may have 5 seats. With the two lines swapped, both limits apply,
         and she may have 2.
         """
-        return self._kind(feature, *map(holder.get, _MEMBERS))
+        return self._cached_quotas(feature, *map(holder.get, _CLIENT_FIELDS))
 
     def _find_targets(self, *values: object) -> Collection[RuleTarget]:
         """Return the pairs of type and name in the options file that match a client.
@@ -206,17 +214,23 @@ class OptionRules:
         Examples are ``("USER", "ann")`` and ``("GROUP", "staff")``. ``values`` are the client's
         user, host, display and address.
         """
-        return tuple(self._matcher.find(_describe(dict(zip(_MEMBERS, values, strict=True)))))
+        return tuple(
+            self._matcher.find(_normalize_client(dict(zip(_CLIENT_FIELDS, values, strict=True))))
+        )
 
-    def _find_kind(self, feature: str, *values: object) -> HolderKind:
-        targets = self._targets(*values)
+    def _find_quotas(self, feature: str, *values: object) -> HolderQuotas:
+        targets = self._cached_targets(*values)
         for_each = [
-            r for name in self._scopes(feature, "MAX") for r in self._for_each.get(name, ())
+            r
+            for name in self._scopes(feature, "MAX")
+            for r in self._default_max_rules.get(name, ())
         ]
         limits = []
         # A MAX for a user or a group takes the place of a later one for all of them.
         limited: set[RuleTarget] = set()
-        for rule in sorted([*self._matching(feature, ["MAX"], targets), *for_each], key=_line):
+        for rule in sorted(
+            [*self._matching_rules(feature, ["MAX"], targets), *for_each], key=_line_number
+        ):
             kind = rule.type or ""
             names = [rule.name or ""]
             if not rule.limits_each:
@@ -225,16 +239,16 @@ class OptionRules:
                 groups = sorted(name for other, name in targets if other == "GROUP")
                 own = groups if kind == "GROUP" else [str(values[0])]
                 names = [name for name in own if (kind, name) not in limited]
-            limits += [Limit(rule.line, kind, name, rule.count or 0) for name in names]
-        reserves = sorted(map(_line, self._matching(feature, ["RESERVE"], targets)))
-        return HolderKind(tuple(limits), tuple(reserves))
+            limits += [MaxSeatLimit(rule.line, kind, name, rule.count or 0) for name in names]
+        reserves = sorted(map(_line_number, self._matching_rules(feature, ["RESERVE"], targets)))
+        return HolderQuotas(tuple(limits), tuple(reserves))
 
     def linger_s(self, feature: str) -> float:
         """How long a returned seat stays taken (LINGER), in seconds."""
         rules = self._rules_for(feature, "LINGER")
         return float(rules[0].linger_s or 0) if rules else 0.0
 
-    def idle_s(self, feature: str) -> float:
+    def idle_timeout_s(self, feature: str) -> float:
         """After how many idle seconds a client returns its seat; 0 for never.
 
         The last TIMEOUT of the feature counts, or else the last TIMEOUTALL.
@@ -254,9 +268,11 @@ class OptionRules:
 
     def _find_rules(self, feature: str, *keywords: str) -> Sequence[OptionRule]:
         keys = [(name, keyword) for keyword in keywords for name in self._scopes(feature, keyword)]
-        return sorted([rule for key in keys for rule in self._by_keyword.get(key, ())], key=_line)
+        return sorted(
+            [rule for key in keys for rule in self._by_keyword.get(key, ())], key=_line_number
+        )
 
-    def _matching(
+    def _matching_rules(
         self, feature: str, keywords: Sequence[str], targets: Collection[RuleTarget]
     ) -> Iterator[OptionRule]:
         """Yield the feature's rules with one of these keywords that name one of ``targets``.
@@ -275,21 +291,21 @@ class OptionRules:
         return key == "VERSION" and version_key(value) in self._versions.get(rule.feature or "", ())
 
 
-def _describe(holder: Holder) -> dict[str, str]:
+def _normalize_client(holder: Holder) -> dict[str, str]:
     """Return a holder's user, host, display and address as strings, to compare with rules."""
-    user, host, display, address = (str(holder.get(name) or "") for name in _MEMBERS)
-    address = plain_address(address) or DEFAULT_ADDRESS
+    user, host, display, address = (str(holder.get(name) or "") for name in _CLIENT_FIELDS)
+    address = normalize_ip_address(address) or DEFAULT_ADDRESS
     # The client chooses its host name, so one that looks like an address proves nothing.
-    if holder.get(ADDRESS_MEMBER) and is_like_address(host):
+    if holder.get(ADDRESS_KEY) and is_like_address(host):
         host = ""
     return {"user": user, "host": host, "display": display, "address": address}
 
 
-def describe_seen(request: Checkout) -> str:
+def describe_requester(request: Checkout) -> str:
     """Return a sentence for a denial: the user, host, address and version that the server saw."""
-    user, host, display = (str(request.holder.get(name) or "") for name in _MEMBERS[:3])
+    user, host, display = (str(request.holder.get(name) or "") for name in _CLIENT_FIELDS[:3])
     shown = f", display {display!r}" if display else ""
-    address = plain_address(request.address) or DEFAULT_ADDRESS
+    address = normalize_ip_address(request.address) or DEFAULT_ADDRESS
     return (
         f"The server saw user {user!r}, host {host!r}{shown}, address {address},"
         f" version {request.version}."

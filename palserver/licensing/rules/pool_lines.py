@@ -25,15 +25,15 @@ from palclient.licenses.file.packages import (
 from palclient.licenses.overlapping_orders import map_overlapping_orders
 from palclient.text.lexical import is_number
 from palserver.licensing.rules.borrowing import DEFAULT_BORROW_S
-from palserver.model.license_lines import DEFAULT_SORT, LicensedLine
+from palserver.model.license_lines import DEFAULT_SORT, PoolLine
 from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
 
-_HOLDER_MEMBERS = {"U": "user", "H": "host", "D": "display"}
+_DUP_GROUP_FIELDS = {"U": "user", "H": "host", "D": "display"}
 
 
-def licensed_lines(
+def build_pool_lines(
     license_file: LicenseFile, *, strict: bool = True
-) -> dict[str, tuple[LicensedLine, ...]]:
+) -> dict[str, tuple[PoolLine, ...]]:
     """Return the license lines of each feature, in the order in which their seats are numbered.
 
     The regular seats come first, then the overdraft seats, and then the seats of any rivals. With
@@ -49,9 +49,9 @@ def licensed_lines(
         line.line for line, one, _ in iter_enabled_packages(license_file) if is_suite[one.line]
     }
     vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
-    pools: dict[str, list[LicensedLine]] = {}
+    pools: dict[str, list[PoolLine]] = {}
     # The keywords of a line are read once for all its components.
-    read: dict[tuple[int, bool], LicensedLine] = {}
+    read: dict[tuple[int, bool], PoolLine] = {}
     for each in iter_entitlements(license_file):
         if each.line.line in ignored:
             continue
@@ -59,23 +59,23 @@ def licensed_lines(
         daemon = each.line.vendor if each.line.vendor in vendors else next(iter(vendors))
         key = each.line.line, each.package is None
         if key not in read:
-            source = _source(license_file, each.line.line, strict=strict)
-            read[key] = _licensed(each, source, daemon, of_suite=each.line.line in suites)
+            source = _format_location(license_file, each.line.line, strict=strict)
+            read[key] = _parse_license_line(each, source, daemon, is_suite=each.line.line in suites)
         line = replace(read[key], version=each.version, seats=each.count)
         if rivalry := rivalries.get(each.line.line):
             rival = each.line.line if each.line.line in license_file.rivals else 0
-            line = replace(line, rivalry=rivalry, rival=rival)
+            line = replace(line, overlap_group=rivalry, overlap_rank=rival)
         pool = pools.setdefault(each.name, [])
         pool.append(line)
         if each.overdraft:
-            pool.append(replace(line, seats=each.overdraft, borrow_s=0.0, is_overdraft=True))
+            pool.append(replace(line, seats=each.overdraft, max_borrow_s=0.0, is_overdraft=True))
     return {
-        name: tuple(sorted(pool, key=lambda line: (line.rival, line.is_overdraft)))
+        name: tuple(sorted(pool, key=lambda line: (line.overlap_rank, line.is_overdraft)))
         for name, pool in pools.items()
     }
 
 
-def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
+def features_with_ignored_lines(license_file: LicenseFile) -> frozenset[str]:
     """Return the names of the features that have a license line which the server ignores.
 
     An example is a line with PLATFORMS, which the server cannot enforce. If such a line licenses a
@@ -87,7 +87,7 @@ def features_with_unused_lines(license_file: LicenseFile) -> frozenset[str]:
     return frozenset(names)
 
 
-def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
+def _format_location(license_file: LicenseFile, number: int, *, strict: bool) -> str:
     """Return the file and line of license line ``number`` as text, such as ``a.lic, line 3``.
 
     Clients see this text in denials. With ``strict``, the text does not reveal the server's
@@ -100,31 +100,31 @@ def _source(license_file: LicenseFile, number: int, *, strict: bool) -> str:
     return f"{path or 'license file'}, line {line}"
 
 
-def _licensed(
-    each: FeatureEntitlement, source: str, daemon: str, *, of_suite: bool
-) -> LicensedLine:
-    """Read the dates and keywords of a FEATURE or INCREMENT line into a `LicensedLine`."""
+def _parse_license_line(
+    each: FeatureEntitlement, source: str, daemon: str, *, is_suite: bool
+) -> PoolLine:
+    """Read the dates and keywords of a FEATURE or INCREMENT line into a `PoolLine`."""
     line = each.line
     start = parse_date(line.attribute("START") or "")
     sort = line.attribute("sort") or ""
-    for_suite = line.attribute("SUITE_DUP_GROUP") if of_suite and not each.package else None
-    return LicensedLine(
+    for_suite = line.attribute("SUITE_DUP_GROUP") if is_suite and not each.package else None
+    return PoolLine(
         version=each.version,
         seats=each.count,
         from_s=_midnight_s(start) if start else LONG_AGO,
         until_s=_midnight_s(line.expiry) + 24 * HOUR_S if line.expiry else NEVER,
-        borrow_s=_borrow_s(line.attribute("BORROW")),
+        max_borrow_s=_parse_borrow_s(line.attribute("BORROW")),
         source=source,
         vendor=daemon,
         vendor_string=each.vendor_string,
-        shared_by=_shared_by((for_suite or line.attribute("DUP_GROUP") or "NONE").upper()),
+        shared_by=_parse_dup_group((for_suite or line.attribute("DUP_GROUP") or "NONE").upper()),
         package=line.name if each.package else "",
-        suite=line.name if each.package and of_suite else "",
+        suite=line.name if each.package and is_suite else "",
         sort=int(sort) if is_number(sort) else DEFAULT_SORT,
     )
 
 
-def _shared_by(letters: str) -> tuple[str, ...] | None:
+def _parse_dup_group(letters: str) -> tuple[str, ...] | None:
     """Return the fields that a value of DUP_GROUP compares; None if seats are not shared.
 
     The letter V stands for vendor data, which clients do not send. So a value with a V shares no
@@ -137,10 +137,10 @@ def _shared_by(letters: str) -> tuple[str, ...] | None:
         return None
     if letters == "SITE":
         return ()
-    return tuple(name for letter, name in _HOLDER_MEMBERS.items() if letter in letters)
+    return tuple(name for letter, name in _DUP_GROUP_FIELDS.items() if letter in letters)
 
 
-def _borrow_s(hours: str | None) -> float:
+def _parse_borrow_s(hours: str | None) -> float:
     """Return the longest loan in seconds, given the value ``hours`` of a line's BORROW keyword.
 
     None, for a line without BORROW, gives 0. BORROW without a value gives one week.

@@ -9,7 +9,7 @@ ReserveLines = tuple[int, ...]
 """The numbers of the RESERVE lines that apply to a holder, in the order of the file."""
 
 
-class Reservations:
+class ReservationCounter:
     """Counts how many seats of each RESERVE line of one pool are still unused.
 
     ``sizes`` maps the number of each RESERVE line in the options file to the seats that it
@@ -38,10 +38,10 @@ class Reservations:
 
     def __init__(self, sizes: Mapping[int, int]) -> None:
         self._sizes = sizes
-        self.total = self._unused = sum(sizes.values())
-        self._of_one = Counter[int]()
-        self._of_several = Counter[ReserveLines]()
-        self._at_most = Counter[int]()
+        self.total = self._base_unused_total = sum(sizes.values())
+        self._single_match_seats = Counter[int]()
+        self._multi_match_seats = Counter[ReserveLines]()
+        self._usage_upper_bound = Counter[int]()
 
     def add(self, lines: ReserveLines, seats: int) -> None:
         """Count ``seats`` more seats as held by a holder whom the RESERVE ``lines`` match.
@@ -49,34 +49,36 @@ class Reservations:
         ``seats`` is negative when the holder returns seats.
         """
         for line in lines:
-            self._at_most[line] += seats
+            self._usage_upper_bound[line] += seats
         if len(lines) == 1:
-            self._unused -= self._left(lines[0])
-            self._of_one[lines[0]] += seats
-            self._unused += self._left(lines[0])
+            self._base_unused_total -= self._base_unused(lines[0])
+            self._single_match_seats[lines[0]] += seats
+            self._base_unused_total += self._base_unused(lines[0])
         elif lines:
-            self._of_several[lines] += seats
-            if not self._of_several[lines]:
-                del self._of_several[lines]
+            self._multi_match_seats[lines] += seats
+            if not self._multi_match_seats[lines]:
+                del self._multi_match_seats[lines]
 
-    def surely_has(self, lines: ReserveLines, count: int) -> bool:
+    def is_guaranteed(self, lines: ReserveLines, count: int) -> bool:
         """Whether one of these RESERVE lines certainly has ``count`` unused seats.
 
         This is a quick test, and False means only "not certain". A holder who matches several lines
         is counted against each of them, although it uses only one.
         """
-        return any(self._sizes[line] - self._at_most[line] >= count for line in lines)
+        return any(self._sizes[line] - self._usage_upper_bound[line] >= count for line in lines)
 
-    def by_line(self) -> dict[int, int]:
+    def unused_by_line(self) -> dict[int, int]:
         """Return the unused seats of each RESERVE line, by its number in the options file."""
-        return {line: self._left(line) for line in self._sizes} | self._deal(Counter())
+        return {line: self._base_unused(line) for line in self._sizes} | self._assign_holders(
+            Counter()
+        )
 
-    def first_keeping(self) -> int:
+    def first_unused_line(self) -> int:
         """Return the number of the first RESERVE line that has an unused seat; 0 if none has."""
-        dealt = self._deal(Counter())
-        return next((line for line in self._sizes if dealt.get(line, self._left(line))), 0)
+        dealt = self._assign_holders(Counter())
+        return next((line for line in self._sizes if dealt.get(line, self._base_unused(line))), 0)
 
-    def divide(
+    def preview_checkout(
         self, lines: ReserveLines, count: int, pending: Counter[ReserveLines]
     ) -> tuple[int, int]:
         """Count the reserved seats that a new checkout would use, and those that would stay unused.
@@ -94,34 +96,36 @@ class Reservations:
             How many of the ``count`` seats come out of the holder's reservations, and how many
                 reserved seats of all lines are unused after that.
         """
-        left = self._deal(pending)
-        before = self._sum(left)
-        own = sum(left.get(line, self._left(line)) for line in lines)
-        if lines and own < count and (self._of_several or pending):
+        left = self._assign_holders(pending)
+        before = self._total_unused(left)
+        own = sum(left.get(line, self._base_unused(line)) for line in lines)
+        if lines and own < count and (self._multi_match_seats or pending):
             # Another holder may make way, and use a reservation that this one does not have.
             with_own = pending.copy()
             with_own[lines] += count
-            own = max(own, before - self._sum(self._deal(with_own)))
+            own = max(own, before - self._total_unused(self._assign_holders(with_own)))
         own = min(own, count)
         return own, before - own
 
-    def _left(self, line: int, more: int = 0) -> int:
+    def _base_unused(self, line: int, more: int = 0) -> int:
         """Return the seats of a RESERVE line, minus the seats of holders who match only this line.
 
         ``more`` is a further number of seats to subtract. The result is never below 0.
         """
-        return max(0, self._sizes[line] - self._of_one[line] - more)
+        return max(0, self._sizes[line] - self._single_match_seats[line] - more)
 
-    def _sum(self, left: Mapping[int, int]) -> int:
+    def _total_unused(self, left: Mapping[int, int]) -> int:
         """Count the unused seats of all RESERVE lines together.
 
         ``left`` maps the numbers of some lines to their unused seats, and these values are used as
         given. Each other line counts with its reserved seats, minus the seats of the holders who
         match only that line.
         """
-        return self._unused + sum(seats - self._left(line) for line, seats in left.items())
+        return self._base_unused_total + sum(
+            seats - self._base_unused(line) for line, seats in left.items()
+        )
 
-    def _deal(self, pending: Counter[ReserveLines]) -> dict[int, int]:
+    def _assign_holders(self, pending: Counter[ReserveLines]) -> dict[int, int]:
         """Work out which RESERVE lines are used up by the holders who match several lines.
 
         Each seat of such a holder counts against the first matching line that has an unused seat.
@@ -130,15 +134,15 @@ class Reservations:
         The result maps line numbers to unused seats. It has only the lines that match such a holder
         or occur in ``pending``.
         """
-        claims = self._of_several.copy()
+        claims = self._multi_match_seats.copy()
         claims.update(pending)
         left: dict[int, int] = {}
         for lines in sorted(claims, key=lambda lines: (len(lines), lines)):
             if len(lines) == 1:
-                left[lines[0]] = self._left(lines[0], claims[lines])
+                left[lines[0]] = self._base_unused(lines[0], claims[lines])
                 continue
             rest = claims[lines]
             for line in lines:
-                used = min(rest, left.setdefault(line, self._left(line)))
+                used = min(rest, left.setdefault(line, self._base_unused(line)))
                 left[line], rest = left[line] - used, rest - used
         return left

@@ -18,9 +18,9 @@ from itertools import count, islice
 
 from palserver.model.json_fields import to_json
 from palserver.model.requests import Checkout
-from palserver.model.seats import Grant, SeatRecord, Version
+from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord
 
-QUEUE_LIMIT = 10_000
+MAX_QUEUE_LENGTH = 10_000
 """The most places in one queue. Each costs memory, and no client would wait behind so many."""
 
 QUEUED_PREFIX = "waits:"
@@ -46,7 +46,7 @@ class QueueEntry:
     index: int
 
 
-class WaitQueue:
+class CheckoutWaitQueue:
     """The queues of all features, in the master's memory.
 
     Each place in a queue is also stored as a record of the seat table. When a server becomes
@@ -59,9 +59,9 @@ class WaitQueue:
     def __init__(self, held: Iterable[SeatRecord]) -> None:
         self.by_feature: dict[str, dict[str, QueueEntry]] = {}
         # The first condition is a fast filter: a new master scans 100,000 records here.
-        places = [seat for seat in held if " " in seat.feature and is_place(seat)]
+        places = [seat for seat in held if " " in seat.feature and is_queue_record(seat)]
         for seat in sorted(places, key=lambda seat: seat.seq):
-            entry = QueueEntry(request=_request_of(seat), index=seat.index)
+            entry = QueueEntry(request=_restore_request(seat), index=seat.index)
             self.by_feature.setdefault(entry.request.feature, {})[entry.request.id] = entry
 
     def find(self, checkout_id: str) -> Checkout | None:
@@ -71,10 +71,10 @@ class WaitQueue:
                 return queue[checkout_id].request
         return None
 
-    def join(self, request: Checkout) -> QueueEntry | None:
+    def enqueue(self, request: Checkout) -> QueueEntry | None:
         """Add a checkout to the end of its feature's queue; return None if the queue is full."""
         queue = self.by_feature.setdefault(request.feature, {})
-        if len(queue) >= QUEUE_LIMIT:
+        if len(queue) >= MAX_QUEUE_LENGTH:
             return None
         taken = {entry.index for entry in queue.values()}
         index = next(index for index in count() if index not in taken)
@@ -85,7 +85,7 @@ class WaitQueue:
         """The position of a queued request, from 1."""
         return list(self.by_feature[request.feature]).index(request.id) + 1
 
-    def leave(self, checkout_id: str) -> Checkout | None:
+    def remove(self, checkout_id: str) -> Checkout | None:
         """Remove the request that is queued under this id, and return it."""
         request = self.find(checkout_id)
         if request is not None:
@@ -95,7 +95,7 @@ class WaitQueue:
                 del self.by_feature[request.feature]
         return request
 
-    def first(self, feature: str, limit: int) -> list[Checkout]:
+    def peek(self, feature: str, limit: int) -> list[Checkout]:
         """Return the first ``limit`` checkouts in a feature's queue, in order."""
         entries = self.by_feature.get(feature, {}).values()
         return [entry.request for entry in islice(entries, limit)]
@@ -105,13 +105,13 @@ class WaitQueue:
         return len(self.by_feature.get(feature, {}))
 
 
-def is_place(seat: SeatRecord) -> bool:
+def is_queue_record(seat: SeatRecord) -> bool:
     """Whether a held record of the seat table stands for a place in a queue, and not for a seat."""
     return seat.feature.startswith(QUEUE_POOL_PREFIX)
 
 
-def place_record(
-    entry: QueueEntry, version: Version, *, seq: int, ttl_s: float, joined_at: float
+def build_queue_record(
+    entry: QueueEntry, version: RecordVersion, *, seq: int, ttl_s: float, joined_at: float
 ) -> SeatRecord:
     """Return the record of the seat table that stores a checkout's place in a queue.
 
@@ -121,7 +121,7 @@ def place_record(
     """
     request = entry.request
     address = {"address": request.address} if request.address else {}
-    grant = Grant(
+    grant = SeatGrant(
         id=QUEUED_PREFIX + request.id,
         version=request.version,
         # A place is one record, however many seats are requested.
@@ -140,7 +140,7 @@ def place_record(
     )
 
 
-def _request_of(seat: SeatRecord) -> Checkout:
+def _restore_request(seat: SeatRecord) -> Checkout:
     """Rebuild the request of a queued checkout from the stored record of its place."""
     grant = seat.grant
     if grant is None:

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from palserver.licensing.tracking.sharing import SHARER_POOL_PREFIX, feature_of, is_sharer
-from palserver.model.license_lines import all_spans, count_seats, covers
+from palserver.licensing.tracking.sharing import MEMBER_POOL_PREFIX, get_feature, is_group_member
+from palserver.model.license_lines import all_spans, count_seats, covers_version
 from palserver.model.node_config import NodeConfig
-from palserver.model.seats import Grant, SeatRecord, Table, Version, grant_of
+from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord, SeatTable, require_grant
 from palserver.model.timing import HOUR_S, NEVER
 
 REMOVED_PREFIX = "removed:"
@@ -25,28 +25,30 @@ No client can use an id with this prefix.
 
 REMOVED_POOL = "removed ids"
 
-REMOVED_S = 7 * 24 * HOUR_S
+TOMBSTONE_TTL_S = 7 * 24 * HOUR_S
 """How long the server refuses the id of a checkout that the administrator has removed.
 
 It is long because the client's computer may be asleep, and would claim the seat again on waking.
 """
 
 
-def held_by(table: Table, feature: str, user: str, host: str | None) -> Iterator[Grant]:
+def iter_user_grants(
+    table: SeatTable, feature: str, user: str, host: str | None
+) -> Iterator[SeatGrant]:
     """Yield a user's checkouts of a feature on ``host``, or on any host if that is None.
 
     Scans the whole seat table.
     """
-    pools = feature, SHARER_POOL_PREFIX + feature
-    for seat in table.held():
+    pools = feature, MEMBER_POOL_PREFIX + feature
+    for seat in table.held_checkouts():
         if seat.feature in pools:
-            holder = grant_of(seat).holder
+            holder = require_grant(seat).holder
             if holder.get("user") == user and host in {None, holder.get("host")}:
-                yield grant_of(seat)
+                yield require_grant(seat)
 
 
-def tombstones(
-    table: Table, ids: Iterable[str], version: Version, wall_s: float
+def build_tombstones(
+    table: SeatTable, ids: Iterable[str], version: RecordVersion, wall_s: float
 ) -> Iterator[SeatRecord]:
     """Yield records that mark these checkout ids as removed, so that they are refused for a week.
 
@@ -54,23 +56,23 @@ def tombstones(
     written like a lease with a ttl of one week, the week would begin anew at each restart of the
     server.
     """
-    for checkout_id, index in zip(ids, table.free(REMOVED_POOL), strict=False):
-        grant = Grant(
+    for checkout_id, index in zip(ids, table.free_indexes(REMOVED_POOL), strict=False):
+        grant = SeatGrant(
             id=REMOVED_PREFIX + checkout_id,
             version="0",
             count=1,
             holder_json="{}",
             ttl_s=1.0,
             granted_at=wall_s,
-            borrowed_until=wall_s + REMOVED_S,
+            borrowed_until=wall_s + TOMBSTONE_TTL_S,
         )
         yield SeatRecord(
             feature=REMOVED_POOL, index=index, version=version, seq=table.seq, grant=grant
         )
 
 
-def outlived(
-    table: Table, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
+def iter_unlicensed_leases(
+    table: SeatTable, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
 ) -> Iterator[str]:
     """Yield the ``ids`` of the leases that must end because their license line has ended.
 
@@ -83,18 +85,18 @@ def outlived(
     since_s = wall_s - grace_s
     freed: dict[str, int] = {}
     for checkout_id in dict.fromkeys(ids):
-        seat = table.holding(checkout_id)
-        if seat is None or grant_of(seat).borrowed_until:
+        seat = table.first_seat(checkout_id)
+        if seat is None or require_grant(seat).borrowed_until:
             continue
-        grant = grant_of(seat)
-        feature = feature_of(seat)
+        grant = require_grant(seat)
+        feature = get_feature(seat)
         lines = config.lines.get(feature, ())
         last_s = max([line.until_s for line in lines], default=NEVER)
-        if min(grant.license_ends, last_s) > since_s:
+        if min(grant.license_expires_at, last_s) > since_s:
             continue
         left = [line for line in lines if line.from_s <= wall_s and line.until_s > since_s]
         seats = count_seats(all_spans(left))
-        has_room = table.in_use(feature) - freed.setdefault(feature, 0) <= seats
-        if not (has_room and any(covers(line, grant.version) for line in left)):
-            freed[feature] += 0 if is_sharer(seat) else grant.count
+        has_room = table.seats_in_use(feature) - freed.setdefault(feature, 0) <= seats
+        if not (has_room and any(covers_version(line, grant.version) for line in left)):
+            freed[feature] += 0 if is_group_member(seat) else grant.count
             yield checkout_id

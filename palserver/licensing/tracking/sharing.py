@@ -10,11 +10,11 @@ groups in the seat table. When the owner ends, its seats pass directly to the la
 seats are never free while a sharer uses them.
 
 A sharer may run a higher version than the owner. The seat table counts a shared seat for its
-owner's version, and `Groups.uses` counts it for the highest version that runs on it.
+owner's version, and `SharingGroupIndex.uses` counts it for the highest version that runs on it.
 
 When a user borrows a shared seat, the loan becomes the owner, and the user's other programs go on
 sharing the seat. No further checkout may join that group during the loan. Servers of older releases
-do not know this rule, so the group gets a name that they do not look for (`loan_group_name`).
+do not know this rule, so the group gets a name that they do not look for (`borrowed_group_name`).
 """
 
 from __future__ import annotations
@@ -27,11 +27,19 @@ from hashlib import sha256
 from palclient.licenses.options.names import qualify_display
 from palclient.licenses.versions import version_key
 from palserver.licensing.tracking.lingering import is_lingering
-from palserver.model.license_lines import LicensedLine, covers
-from palserver.model.occupancy import Use
-from palserver.model.seats import GROUP_DIGITS, Grant, Record, SeatRecord, Table, Version, grant_of
+from palserver.model.license_lines import PoolLine, covers_version
+from palserver.model.occupancy import SeatRequirement
+from palserver.model.seats import (
+    GROUP_DIGITS,
+    Record,
+    RecordVersion,
+    SeatGrant,
+    SeatRecord,
+    SeatTable,
+    require_grant,
+)
 
-SHARER_POOL_PREFIX = "guests of "
+MEMBER_POOL_PREFIX = "guests of "
 """The prefix that marks a record of the seat table as a sharer, which takes no seat itself.
 
 It stands before the feature's name, as in ``guests of DRAW``. No real feature has a blank in its
@@ -45,14 +53,14 @@ The checkout ``a`` of a component holds the component's seats as ``a``, and the 
 ``suite:a``.
 """
 
-REGROUP_LIMIT = 100
+MAX_REGROUPED_MEMBERS = 100
 """The most sharers that one decision gives a new group name or end date.
 
 Each of them needs a new record, and all records of a decision must fit into one write.
 """
 
 
-def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -> str:
+def group_name(feature: str, line: PoolLine, holder: Mapping[str, object]) -> str:
     """Return the name of the group in which this holder shares seats of a license line.
 
     The name is a hash of the feature, the line's version and suite, and the holder's fields that
@@ -64,12 +72,12 @@ def group_name(feature: str, line: LicensedLine, holder: Mapping[str, object]) -
         return ""
     # Servers of older releases let any checkout up to this version join the group. If a group with
     # a seat for 1.0 were named after a line for 2.0, users could run 2.0 on that seat.
-    key = ascii((feature, line.version, line.suite, _members(line.shared_by, holder)))
+    key = ascii((feature, line.version, line.suite, _sharing_key(line.shared_by, holder)))
     return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
 
 
-def name_after_move(
-    feature: str, grant: Grant, to: LicensedLine, pool: Iterable[LicensedLine]
+def group_name_after_relocation(
+    feature: str, grant: SeatGrant, to: PoolLine, pool: Iterable[PoolLine]
 ) -> str:
     """Return the name of a lease's group after the lease ``grant`` has moved to the line ``to``.
 
@@ -79,13 +87,13 @@ def name_after_move(
 
     The result is empty if the lease is in no group, or if ``to`` has no DUP_GROUP.
     """
-    lower = (e for e in pool if e.shared_by == to.shared_by and covers(to, e.version))
+    lower = (e for e in pool if e.shared_by == to.shared_by and covers_version(to, e.version))
     if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
         return grant.group
     return group_name(feature, to, grant.holder)
 
 
-def loan_group_name(loan_id: str) -> str:
+def borrowed_group_name(loan_id: str) -> str:
     """Return a name for the group of checkouts that go on sharing a seat after it is borrowed.
 
     New checkouts must not join this group. They look for a name that is computed from their user,
@@ -94,7 +102,9 @@ def loan_group_name(loan_id: str) -> str:
     return sha256(loan_id.encode()).hexdigest()[:GROUP_DIGITS]
 
 
-def _members(shared_by: Sequence[str], holder: Mapping[str, object]) -> list[tuple[str, object]]:
+def _sharing_key(
+    shared_by: Sequence[str], holder: Mapping[str, object]
+) -> list[tuple[str, object]]:
     """Return the holder's values for the fields in ``shared_by``, such as ``[("user", "ann")]``.
 
     Checkouts share seats if these values are equal. Many computers have a display named ``:0``. So
@@ -106,26 +116,26 @@ def _members(shared_by: Sequence[str], holder: Mapping[str, object]) -> list[tup
     return [(name, holder.get(name, "")) for name in shared_by]
 
 
-def suite_of(table: Table, grant: Grant) -> str:
+def get_suite(table: SeatTable, grant: SeatGrant) -> str:
     """Return the name of the suite in which this checkout also holds seats; empty if none."""
-    seat = table.holding(SUITE_PREFIX + grant.id)
-    return feature_of(seat) if seat else ""
+    seat = table.first_seat(SUITE_PREFIX + grant.id)
+    return get_feature(seat) if seat else ""
 
 
-def feature_of(seat: SeatRecord) -> str:
+def get_feature(seat: SeatRecord) -> str:
     """Return the feature that the checkout of this record uses.
 
-    For a sharer, ``seat.feature`` begins with `SHARER_POOL_PREFIX`, which is removed here.
+    For a sharer, ``seat.feature`` begins with `MEMBER_POOL_PREFIX`, which is removed here.
     """
-    return seat.feature.removeprefix(SHARER_POOL_PREFIX)
+    return seat.feature.removeprefix(MEMBER_POOL_PREFIX)
 
 
-def is_sharer(seat: SeatRecord) -> bool:
+def is_group_member(seat: SeatRecord) -> bool:
     """Whether this record is of a checkout that holds no seats, but shares those of its group."""
-    return seat.feature.startswith(SHARER_POOL_PREFIX)
+    return seat.feature.startswith(MEMBER_POOL_PREFIX)
 
 
-class _GroupsByHolder:
+class _GroupsByHolderIndex:
     """An index that finds the groups of one pool by the user, host or display of their owners.
 
     ``shared_by`` says which of these three fields the license's DUP_GROUP compares.
@@ -135,59 +145,59 @@ class _GroupsByHolder:
         self.shared_by = shared_by
         self._groups: dict[str, tuple[str, ...]] = {}
 
-    def of(self, holder: Mapping[str, object]) -> tuple[str, ...]:
+    def get(self, holder: Mapping[str, object]) -> tuple[str, ...]:
         return self._groups.get(self._key(holder), ())
 
-    def flip(self, owner: Grant) -> None:
+    def toggle(self, owner: SeatGrant) -> None:
         """Add the group of this owner to the index, or remove the group if it is already there."""
-        key = self._key(owner.client)
+        key = self._key(owner.holder_with_metadata)
         if groups := {*self._groups.pop(key, ())} ^ {owner.group}:
             self._groups[key] = tuple(sorted(groups))
 
     def _key(self, holder: Mapping[str, object]) -> str:
-        return repr([value for _, value in _members(self.shared_by, holder)])
+        return repr([value for _, value in _sharing_key(self.shared_by, holder)])
 
 
-class Groups:
+class SharingGroupIndex:
     """An index of the seat table for shared seats: the owner and the sharers of each group."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: SeatTable) -> None:
         self._table = table
         self._owners: dict[str, SeatRecord] = {}
         # The sharers' ids by group, and then by count and version, so that no lookup needs a scan.
-        self._sharers: dict[str, dict[tuple[int, str], dict[str, None]]] = {}
+        self._members: dict[str, dict[tuple[int, str], dict[str, None]]] = {}
         # By pool: what `uses` adds to the table's count, and subtracts from it.
-        self._corrections = defaultdict[str, Counter[Use]](Counter)
-        self._by_holder: dict[str, _GroupsByHolder] = {}
-        for seat in table.held() if table.has_groups else ():
+        self._version_corrections = defaultdict[str, Counter[SeatRequirement]](Counter)
+        self._by_holder: dict[str, _GroupsByHolderIndex] = {}
+        for seat in table.held_checkouts() if table.has_groups else ():
             if seat.grant and (group := seat.grant.group):
                 self._add(group, seat, seat.grant)
-        self._correct(self._sharers, 1)
+        self._adjust_version_counts(self._members, 1)
 
     def owner(self, group: str) -> SeatRecord | None:
         """Return the first seat record of a group's owner; None if there is no such group."""
         known = self._owners.get(group)
-        return known and self._table.holding(grant_of(known).id)
+        return known and self._table.first_seat(require_grant(known).id)
 
-    def sharers(self, group: str) -> list[SeatRecord]:
+    def members(self, group: str) -> list[SeatRecord]:
         """Return the records of the checkouts that use the seats of this group's owner."""
-        ids = (each for ids in self._sharers.get(group, {}).values() for each in ids)
-        return [seat for each in ids if (seat := self._table.holding(each))]
+        ids = (each for ids in self._members.get(group, {}).values() for each in ids)
+        return [seat for each in ids if (seat := self._table.first_seat(each))]
 
-    def count_sharers(self, group: str) -> int:
+    def count_members(self, group: str) -> int:
         """Return how many sharers a group has."""
-        return sum(map(len, self._sharers.get(group, {}).values()))
+        return sum(map(len, self._members.get(group, {}).values()))
 
-    def others(self, grant: Grant) -> list[SeatRecord]:
+    def other_checkouts(self, grant: SeatGrant) -> list[SeatRecord]:
         """Return a record of each other checkout that uses the same seats as this one."""
-        members = [self.owner(grant.group), *self.sharers(grant.group)]
-        return [seat for seat in members if seat and grant_of(seat).id != grant.id]
+        members = [self.owner(grant.group), *self.members(grant.group)]
+        return [seat for seat in members if seat and require_grant(seat).id != grant.id]
 
-    def find(
+    def find_joinable_owners(
         self,
         feature: str,
-        line: LicensedLine,
-        pool: Iterable[LicensedLine],
+        line: PoolLine,
+        pool: Iterable[PoolLine],
         holder: Mapping[str, object],
     ) -> list[SeatRecord]:
         """Return the owners of the groups that ``holder`` may join under the DUP_GROUP of ``line``.
@@ -200,7 +210,7 @@ class Groups:
         alike = [each for each in lines if each.shared_by == line.shared_by]
         names: Iterable[str]
         if line.shared_by is not None and len(alike) == len(lines):
-            names = self._index(feature, line.shared_by).of(holder)
+            names = self._get_holder_index(feature, line.shared_by).get(holder)
         else:
             # One line may share by user and another by host. A search by the owner's fields could
             # then find a group of the wrong kind, so look the groups up by their names.
@@ -208,11 +218,11 @@ class Groups:
         return [
             owner
             for owner in filter(None, map(self.owner, names))
-            if not grant_of(owner).borrowed_until
-            and suite_of(self._table, grant_of(owner)) == line.suite
+            if not require_grant(owner).borrowed_until
+            and get_suite(self._table, require_grant(owner)) == line.suite
         ]
 
-    def _index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolder:
+    def _get_holder_index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolderIndex:
         """Return an index that finds a feature's groups by their owner's user, host or display.
 
         ``shared_by`` says which of these three fields are compared. The index is built on first
@@ -220,30 +230,30 @@ class Groups:
         """
         index = self._by_holder.get(feature)
         if index is None or index.shared_by != shared_by:
-            index = self._by_holder[feature] = _GroupsByHolder(shared_by)
+            index = self._by_holder[feature] = _GroupsByHolderIndex(shared_by)
             for owner in self._owners.values():
                 if owner.feature == feature:
-                    index.flip(grant_of(owner))
+                    index.toggle(require_grant(owner))
         return index
 
-    def uses(self, feature: str) -> Counter[Use]:
+    def pool_usage_by_version(self, feature: str) -> Counter[SeatRequirement]:
         """Count the held seats of a pool by version, and by whether they are borrowed.
 
         A shared seat counts for the highest version that any checkout runs on it.
         """
-        uses = Counter(self._table.uses(feature))
-        uses.update(self._corrections.get(feature, ()))
+        uses = Counter(self._table.count_by_requirement(feature))
+        uses.update(self._version_corrections.get(feature, ()))
         return uses
 
-    def uses_of(self, owner: Grant) -> Counter[Use]:
+    def group_usage_by_version(self, owner: SeatGrant) -> Counter[SeatRequirement]:
         """Count a group's seats by the highest version that runs on each; ``owner`` holds them.
 
         The keys of the result are pairs ``(version, is borrowed)``. For example, the owner runs 1.0
         on two seats, and a sharer runs 2.0 on one of them. The result then has one seat for 1.0 and
         one seat for 2.0.
         """
-        members = [(owner.count, owner.version), *self._sharers.get(owner.group, ())]
-        uses = Counter[Use]()
+        members = [(owner.count, owner.version), *self._members.get(owner.group, ())]
+        uses = Counter[SeatRequirement]()
         for count, version in sorted(members, key=lambda e: version_key(e[1]), reverse=True):
             if (more := count - uses.total()) > 0:
                 uses[version, bool(owner.borrowed_until)] += more
@@ -251,16 +261,18 @@ class Groups:
 
     def is_shared(self, seat: SeatRecord) -> bool:
         """Whether another checkout uses the same seats as this one."""
-        return grant_of(seat).group in self._sharers
+        return require_grant(seat).group in self._members
 
-    def sharer_record(self, grant: Grant, feature: str, version: Version, seq: int) -> SeatRecord:
+    def build_member_record(
+        self, grant: SeatGrant, feature: str, version: RecordVersion, seq: int
+    ) -> SeatRecord:
         """Return a record for a checkout that holds no seats, but shares the seats of its group."""
-        pool = SHARER_POOL_PREFIX + feature
-        index = next(self._table.free(pool))
+        pool = MEMBER_POOL_PREFIX + feature
+        index = next(self._table.free_indexes(pool))
         return SeatRecord(feature=pool, index=index, version=version, seq=seq, grant=grant)
 
-    def pass_seats_on(
-        self, owner: SeatRecord, leaving: Collection[str], version: Version
+    def plan_ownership_transfer(
+        self, owner: SeatRecord, leaving: Collection[str], version: RecordVersion
     ) -> tuple[SeatRecord, ...]:
         """Return the records that pass the seats of an ending checkout to its largest sharer.
 
@@ -271,16 +283,16 @@ class Groups:
         listed the new owner as a sharer. The result is empty if no sharer stays, or if the ending
         checkout owns no group.
         """
-        grant = grant_of(owner)
-        sharers = self._sharers.get(grant.group)
+        grant = require_grant(owner)
+        sharers = self._members.get(grant.group)
         if not sharers or not self._is_owner(grant):
             return ()
         kinds = sorted(sharers, key=lambda kind: (kind[0], version_key(kind[1])), reverse=True)
         ids = (each for kind in kinds for each in reversed(sharers[kind]))
-        heir = self._table.holding(next((each for each in ids if each not in leaving), ""))
+        heir = self._table.first_seat(next((each for each in ids if each not in leaving), ""))
         if heir is None:
             return ()
-        seats = self._table.seats_of(grant.id)[: grant_of(heir).count]
+        seats = self._table.seats_held_by(grant.id)[: require_grant(heir).count]
         return (
             *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
             # Keep the owner's ``seq`` in some record. The next master continues from the highest
@@ -292,19 +304,19 @@ class Groups:
         """Update each group's owner and sharers for new records, before the table gets them."""
         seats = [record for record in records if isinstance(record, SeatRecord)]
         begun = [(e.grant.group, e, e.grant) for e in seats if e.grant and e.grant.group]
-        if not (begun or self._owners or self._sharers):
+        if not (begun or self._owners or self._members):
             return
-        before = [self._table.seat(e.feature, e.index) for e in seats]
+        before = [self._table.get_seat(e.feature, e.index) for e in seats]
         ended = [(e.grant.group, e, e.grant) for e in before if e and e.grant and e.grant.group]
         changed = {group for group, _, _ in (*ended, *begun)}
-        self._correct(changed, -1)
+        self._adjust_version_counts(changed, -1)
         for each in ended:
-            self._drop(*each)
+            self._remove(*each)
         for each in begun:
             self._add(*each)
-        self._correct(changed, 1)
+        self._adjust_version_counts(changed, 1)
 
-    def _correct(self, groups: Iterable[str], sign: int) -> None:
+    def _adjust_version_counts(self, groups: Iterable[str], sign: int) -> None:
         """Adjust the count of held seats by version for groups whose sharers run a higher version.
 
         The seat table counts a shared seat for its owner's version. The seat must count for the
@@ -315,37 +327,40 @@ class Groups:
         ``sign`` is 1 to add the corrections for ``groups``, and -1 to remove them.
         """
         for group in groups:
-            if group in self._sharers and (owner := self._owners.get(group)):
-                grant = grant_of(owner)
-                corrections = self._corrections[owner.feature]
-                for use, seats in (*self.uses_of(grant).items(), (grant.use, -grant.count)):
+            if group in self._members and (owner := self._owners.get(group)):
+                grant = require_grant(owner)
+                corrections = self._version_corrections[owner.feature]
+                for use, seats in (
+                    *self.group_usage_by_version(grant).items(),
+                    (grant.requirement, -grant.count),
+                ):
                     corrections[use] += sign * seats
                     if not corrections[use]:
                         del corrections[use]
 
-    def _is_owner(self, grant: Grant) -> bool:
+    def _is_owner(self, grant: SeatGrant) -> bool:
         known = self._owners.get(grant.group)
-        return known is not None and grant_of(known).id == grant.id
+        return known is not None and require_grant(known).id == grant.id
 
-    def _add(self, group: str, seat: SeatRecord, grant: Grant) -> None:
-        if is_sharer(seat):
+    def _add(self, group: str, seat: SeatRecord, grant: SeatGrant) -> None:
+        if is_group_member(seat):
             kind = grant.count, grant.version
-            self._sharers.setdefault(group, {}).setdefault(kind, {})[grant.id] = None
+            self._members.setdefault(group, {}).setdefault(kind, {})[grant.id] = None
         elif not is_lingering(grant):
             if group not in self._owners and seat.feature in self._by_holder:
-                self._by_holder[seat.feature].flip(grant)
+                self._by_holder[seat.feature].toggle(grant)
             self._owners[group] = seat
 
-    def _drop(self, group: str, seat: SeatRecord, grant: Grant) -> None:
-        if is_sharer(seat):
-            sharers = self._sharers[group]
+    def _remove(self, group: str, seat: SeatRecord, grant: SeatGrant) -> None:
+        if is_group_member(seat):
+            sharers = self._members[group]
             kind = grant.count, grant.version
             del sharers[kind][grant.id]
             if not sharers[kind]:
                 del sharers[kind]
             if not sharers:
-                del self._sharers[group]
+                del self._members[group]
         elif self._is_owner(grant):
             del self._owners[group]
             if seat.feature in self._by_holder:
-                self._by_holder[seat.feature].flip(grant)
+                self._by_holder[seat.feature].toggle(grant)

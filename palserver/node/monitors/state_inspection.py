@@ -23,47 +23,47 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from palserver.config.changes.config_history import ServedMemory
-from palserver.config.etcd_mode import MEMBER_FOLDER, SEATS_FILE
-from palserver.config.files.loader import Files
+from palserver.config.changes.config_history import ConfigHistory
+from palserver.config.etcd_mode import MANAGED_ETCD_DIR, SEATS_FILE
+from palserver.config.files.loader import LoadedFiles
 from palserver.config.split_brain.server_history import (
-    ServerMemory,
-    list_lines,
+    ServerHistory,
+    list_server_identities,
     list_server_ids,
-    read_memory,
+    read_server_history,
 )
-from palserver.model.addresses import named
-from palserver.model.matched_text import LOG_LISTENING, LOG_MASTER, LOG_PARTNER
+from palserver.model.addresses import format_server_name
+from palserver.model.matched_text import LOG_LISTENING, LOG_MASTER, LOG_PEER_CONNECTED
 from palserver.state_dir.json_file import read_json
 from palserver.store import seat_file
 
 _UNREADABLE = (OSError, sqlite3.Error, ValueError, LookupError, TypeError, AttributeError)
 
 _LOG_LINE = r"(?m)^[\d:]{8} \(\S+\) "
-_find_partners = re.compile(_LOG_LINE + rf"{LOG_PARTNER} (\S+)$").findall
+_find_partners = re.compile(_LOG_LINE + rf"{LOG_PEER_CONNECTED} (\S+)$").findall
 _find_own_hosts = re.compile(_LOG_LINE + rf"{LOG_MASTER} (\S+)$").findall
 _find_own_ports = re.compile(_LOG_LINE + rf"palserver/\S+ {LOG_LISTENING} (\d+)@").findall
 _match_hostid = re.compile(r"(?:[0-9a-f]{8,}|any|.*[= ].*)").fullmatch
 
 
-def recall_servers(folder: Path, files: Files, wall_s: float) -> ServerMemory:
+def recall_servers(folder: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
     """Return what the folder remembers after a start with these files. Writes nothing."""
-    stored = read_memory(folder, partial(_infer_awaited, folder, files))
-    lines = list_lines(files.license.servers, files.server)
+    stored = read_server_history(folder, partial(_infer_awaited, folder, files))
+    lines = list_server_identities(files.license.servers, files.server)
     was_single = len(stored.lines) == 1 and not stored.awaited
     if [*stored.lines] == lines and not was_single:
         return stored
     meta = _read_table_facts(folder / SEATS_FILE)
-    memory = stored.with_lines(lines, wall_s)
+    memory = stored.with_current_servers(lines, wall_s)
     # After a downgrade to 0.5.0, the site may have grown or shrunk without updating servers.json.
     has_grown = was_single and meta
     has_shrunk = len(stored.lines) > 1 and not meta and _read_single_cluster(folder)
     if has_shrunk and [stored.lines[0].address] == [each.address for each in lines]:
-        memory = memory.after_serving()
+        memory = memory.with_waits_cleared()
     elif has_grown or not stored.lines:
         memory = _add_traces(memory, folder, meta, wall_s)
         if _is_table_of(meta, files):
-            memory = memory.after_serving()
+            memory = memory.with_waits_cleared()
     if memory is stored or not memory.former:
         return memory
     cluster = meta.get("cluster") or _read_single_cluster(folder)
@@ -76,10 +76,10 @@ def read_triad_cluster(folder: Path) -> str:
 
 
 def _read_single_cluster(folder: Path) -> str:
-    return str(_query(folder / seat_file.NAME, "SELECT id FROM cluster") or "")
+    return str(_query(folder / seat_file.SEATS_FILE, "SELECT id FROM cluster") or "")
 
 
-def _infer_awaited(folder: Path, files: Files, stored: ServerMemory) -> set[str]:
+def _infer_awaited(folder: Path, files: LoadedFiles, stored: ServerHistory) -> set[str]:
     """Return the former servers in a folder of 0.6.0 whose wait has not ended."""
     meta = _read_table_facts(folder / SEATS_FILE)
     served = _list_last_served(folder)
@@ -97,16 +97,16 @@ def _infer_awaited(folder: Path, files: Files, stored: ServerMemory) -> set[str]
 
 def _list_last_served(folder: Path) -> set[str]:
     """Return the ``port@host`` of each SERVER line in ``served.json``."""
-    last = ServedMemory(folder).last
+    last = ConfigHistory(folder).last
     if last is None:
         return set()
-    names = last.served.servers.lower()
+    names = last.config.servers.lower()
     if "@this_host" in names and (hosts := _find_own_hosts(_read_log(folder))):
         names = names.replace("@this_host", f"@{hosts[-1].lower()}")
     return {*names.split(",")}
 
 
-def _is_table_of(meta: dict[str, Any], files: Files) -> bool:
+def _is_table_of(meta: dict[str, Any], files: LoadedFiles) -> bool:
     """Whether the last master of a triad's table had the SERVER lines of these files."""
     return {*meta.get("servers", ())} == {*list_server_ids(files.license.servers)}
 
@@ -120,8 +120,8 @@ def _read_log(folder: Path) -> str:
 
 
 def _add_traces(
-    memory: ServerMemory, folder: Path, meta: dict[str, Any], wall_s: float
-) -> ServerMemory:
+    memory: ServerHistory, folder: Path, meta: dict[str, Any], wall_s: float
+) -> ServerHistory:
     log = _read_log(folder)
     found = set[str]()
     doubtful = set[str]()
@@ -129,7 +129,7 @@ def _add_traces(
         found = _guess_triad(folder, meta, log)
     else:
         for host, port in zip(_find_own_hosts(log)[-1:], _find_own_ports(log)[-1:], strict=False):
-            found.add(named((host.lower(), int(port))))
+            found.add(format_server_name((host.lower(), int(port))))
         # This server has left a triad under an earlier release. A partner may since have served a
         # license of its own, which is no reason for a warning.
         doubtful = _guess_triad(folder, _read_table_facts(folder / f"{SEATS_FILE}.old"), log)
@@ -138,10 +138,10 @@ def _add_traces(
         memory,
         former={**dict.fromkeys(former, wall_s), **memory.former},
         only_as_triad=tuple(each for each in former if each not in found),
-    ).awaiting(found)
+    ).with_awaited(found)
 
 
-def _is_named(address: str, memory: ServerMemory) -> bool:
+def _is_named(address: str, memory: ServerHistory) -> bool:
     """Whether the present license names this server. Its line may leave the port open."""
     wanted = {address, f"@{address.partition('@')[2]}"}
     return any(each.address in wanted for each in memory.lines)
@@ -162,10 +162,14 @@ def _guess_triad(folder: Path, meta: dict[str, Any], log: str) -> set[str]:
         hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
     # The first master of a triad finds its partners only in these two places.
     with suppress(*_UNREADABLE):
-        members = read_json(folder / MEMBER_FOLDER / "etcd.yaml")["initial-cluster"].split(",")
+        members = read_json(folder / MANAGED_ETCD_DIR / "etcd.yaml")["initial-cluster"].split(",")
         hosts.update(urlsplit(each.partition("=")[2]).hostname or "" for each in members)
     hosts.update([*dict.fromkeys(reversed(_find_partners(log)))][:2])
-    return {named((host.strip("[]").lower(), port)) for host in hosts - {""} for port in ports}
+    return {
+        format_server_name((host.strip("[]").lower(), port))
+        for host in hosts - {""}
+        for port in ports
+    }
 
 
 def _read_table_facts(path: Path) -> dict[str, Any]:

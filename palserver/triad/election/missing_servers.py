@@ -25,19 +25,19 @@ from palclient.text.excerpt import escape_unprintable
 from palserver import clock
 from palserver.config.host.machine import get_server_host
 from palserver.config.split_brain.status_probe import (
-    ANSWER_S,
-    NO_ANSWER,
-    get,
-    get_status,
-    read_status,
-    read_valid_features,
+    PROBE_ERRORS,
+    PROBE_TIMEOUT_S,
+    fetch_status,
+    fetch_unverified,
+    parse_status,
+    parse_unexpired_features,
 )
 from palserver.model.addresses import DEFAULT_PORTS
-from palserver.store.seat_file import CLOCK_TERMS_LIMIT
-from palserver.triad.election.split_brain import LoneServers, is_unrelated
+from palserver.store.seat_file import MAX_CLOCK_TERM
+from palserver.triad.election.split_brain import StandaloneServerTracker, is_unrelated_server
 
 
-class AbsentServers:
+class MissingServerProber:
     """Asks the triad's servers that have not appeared in etcd for their status over HTTP.
 
     Such a server may still run as a single server, and grant the same seats as the triad. Servers
@@ -65,20 +65,20 @@ class AbsentServers:
     """
 
     def __init__(self) -> None:
-        self.lines: Mapping[str, ServerLine] = {}
+        self.server_lines: Mapping[str, ServerLine] = {}
         self.features: Collection[str] = ()
         self.has_tls = False
-        self.singles: set[str] = set()
-        self.holding_back: set[str] = set()
+        self.serving_standalone: set[str] = set()
+        self.blocked_standalone: set[str] = set()
         self.unrelated: set[str] = set()
-        self.lone = LoneServers()
-        self.lone_term = 0
-        self.lone_table = "", 0
-        self.with_table: set[str] = set()
-        self.answers: dict[str, str] = {}
-        self.has_asked = False
+        self.standalone_tracker = StandaloneServerTracker()
+        self.max_standalone_term = 0
+        self.standalone_cluster_and_term = "", 0
+        self.previous_masters: set[str] = set()
+        self.response_summaries: dict[str, str] = {}
+        self.has_probed = False
 
-    async def ask(self, servers: Sequence[str], cluster: str = "") -> None:
+    async def probe(self, servers: Sequence[str], cluster_id: str = "") -> None:
         """Ask the servers with these ids for their status over HTTP, and note what they answer.
 
         ``cluster`` is the triad's cluster ID, if it has one.
@@ -88,44 +88,47 @@ class AbsentServers:
         holding_back: set[str] = set()
 
         async def ask_one(server: str, line: ServerLine, port: int) -> None:
-            with suppress(*NO_ANSWER):
-                async with asyncio.timeout(ANSWER_S):
-                    url, status = await self._status(line, port)
-                    if is_unrelated(read_status("", status), line, cluster):
+            with suppress(*PROBE_ERRORS):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
+                    url, status = await self._fetch_status(line, port)
+                    if is_unrelated_server(parse_status("", status), line, cluster_id):
                         unrelated.add(server)
                         return
                     if (term := int(status["term"])) > 0:
-                        self.with_table.add(server)
-                        self.answers[server] = _describe(url, status)
+                        self.previous_masters.add(server)
+                        self.response_summaries[server] = _summarize_response(url, status)
                     if len(status["triad"]) > 1:
-                        self.lone.forget(server)
-                    elif _holds_back(status):
+                        self.standalone_tracker.discard(server)
+                    elif _is_blocked_standalone(status):
                         holding_back.add(server)
                     elif await self._has_same_features(url):
                         singles[server] = escape_unprintable(status["node"], limit=300)
-                        self.lone_table = escape_unprintable(status["cluster"], limit=300), term
-                        if self.lone_term < term <= 2 * CLOCK_TERMS_LIMIT:
-                            self.lone_term = term
+                        self.standalone_cluster_and_term = (
+                            escape_unprintable(status["cluster"], limit=300),
+                            term,
+                        )
+                        if self.max_standalone_term < term <= 2 * MAX_CLOCK_TERM:
+                            self.max_standalone_term = term
 
         async with asyncio.TaskGroup() as group:
-            for server, line in self.lines.items():
+            for server, line in self.server_lines.items():
                 ports = [line.port] if line.port else DEFAULT_PORTS
                 for port in ports if server in servers else ():
                     group.create_task(ask_one(server, line, port))
-        self.singles = {*singles}
-        self.holding_back = holding_back
+        self.serving_standalone = {*singles}
+        self.blocked_standalone = holding_back
         self.unrelated = unrelated
-        self.lone.update(singles, clock.elapsed_s())
-        self.has_asked = True
+        self.standalone_tracker.update(singles, clock.elapsed_s())
+        self.has_probed = True
 
-    async def _status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
+    async def _fetch_status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
         """Ask the host of a SERVER line for its status at ``port``, with or without TLS.
 
         Returns the URL that has answered, and the status reply.
         """
-        url, status = await get_status(get_server_host(line), port, has_tls=self.has_tls)
+        url, status = await fetch_status(get_server_host(line), port, has_tls=self.has_tls)
         # The default ports are shared with the servers of other vendors.
-        if not line.port and (await self._list_features(url, status)).isdisjoint(self.features):
+        if not line.port and (await self._fetch_features(url, status)).isdisjoint(self.features):
             raise LookupError("it serves other features")
         return url, status
 
@@ -136,27 +139,37 @@ class AbsentServers:
         If that machine's license has ended or is for another product, it grants none of them, and
         the triad must serve. The result is also True if the answer does not tell.
         """
-        valid = read_valid_features((await get(url, "/metrics")).decode(), clock.wall_s())
+        valid = parse_unexpired_features(
+            (await fetch_unverified(url, "/metrics")).decode(), clock.wall_s()
+        )
         return valid is None or not valid.isdisjoint(self.features)
 
-    async def _list_features(self, url: httpx.URL, status: Any) -> set[str]:
+    async def _fetch_features(self, url: httpx.URL, status: Any) -> set[str]:
         try:
-            return {pool["feature"] for pool in json.loads(await get(url, "/v1/usage"))["features"]}
+            return {
+                pool["feature"]
+                for pool in json.loads(await fetch_unverified(url, "/v1/usage"))["features"]
+            }
         except httpx.HTTPStatusError as error:
             # A server that holds back refuses to tell its usage, and would be taken for down.
-            if error.response.status_code != httpx.codes.UNAUTHORIZED and not _holds_back(status):
+            if (
+                error.response.status_code != httpx.codes.UNAUTHORIZED
+                and not _is_blocked_standalone(status)
+            ):
                 raise
         # No access key goes to a server that may be a stranger's. Its metrics need none.
-        families = text_string_to_metric_families((await get(url, "/metrics")).decode())
+        families = text_string_to_metric_families(
+            (await fetch_unverified(url, "/metrics")).decode()
+        )
         return {each.labels.get("feature", "") for family in families for each in family.samples}
 
 
-def _holds_back(status: Any) -> bool:
+def _is_blocked_standalone(status: Any) -> bool:
     """Whether this is the status of a single server that holds back. Only then has it no quorum."""
     return len(status["triad"]) == 1 and not status["quorum"]
 
 
-def _describe(url: httpx.URL, status: Any) -> str:
+def _summarize_response(url: httpx.URL, status: Any) -> str:
     node, software, term = (
         escape_unprintable(str(status.get(name, "?")), limit=60)
         for name in ("node", "software", "term")

@@ -21,30 +21,30 @@ from palclient.text.lexical import normalize_host
 from palserver import clock
 from palserver.model.addresses import is_loopback
 from palserver.model.timing import NEVER
-from palserver.triad.etcd.client import Etcd, EtcdError, cluster_of
-from palserver.triad.replication.lineage import LAST_WRITE, Lineage, WriteId
+from palserver.triad.etcd.client import EtcdClient, EtcdError, get_cluster_id
+from palserver.triad.replication.lineage import LAST_WRITE_KEY, SeatTableLineage, WriteId
 
-PATIENCE_S = 3.0
+WARNING_DELAY_S = 3.0
 """How long this machine's etcd member may be missing from etcd's quorum before the server warns.
 
 That is longer than a normal election of etcd's leader, during which no etcd member answers.
 """
 
-NO_VOTE = (
+MEMBER_NOT_VOTING_WARNING = (
     "The etcd member of this server does not vote, so the triad depends on both other machines."
     " Stop neither until this warning has ended."
 )
-BEHIND = (
+REPLICA_LAG_WARNING = (
     "This server lacks the latest seats, and could not take over now. Check its load, and its"
     " network to etcd."
 )
-NO_PARTNER = (
+LICENSE_MISMATCH_WARNING = (
     "Without the master, this server would have no quorum: its license and that of the third server"
     " have different SERVER lines. Give all three the same license, and run palserver reread."
 )
 
 
-def find_own_url(urls: Sequence[str], host: str, other_hosts: Sequence[str]) -> str:
+def find_local_member_url(urls: Sequence[str], host: str, other_hosts: Sequence[str]) -> str:
     """Return which of the etcd members at ``urls`` runs on this machine, judged by host names.
 
     This is for an etcd that the administrator runs. ``host`` is the host on this server's SERVER
@@ -70,7 +70,7 @@ def _is_local(host: str) -> bool:
     return host == "localhost" or is_loopback(host)
 
 
-class OwnVote:
+class LocalEtcdMemberMonitor:
     """Checks whether the etcd member on this machine works, and so counts towards etcd's quorum.
 
     While it does not, etcd needs both other machines, and neither of them may be stopped.
@@ -81,13 +81,13 @@ class OwnVote:
             member, there is nothing to check, and the value is always True.
     """
 
-    def __init__(self, etcd: Etcd, url: str) -> None:
+    def __init__(self, etcd: EtcdClient, url: str) -> None:
         self._etcd = etcd
-        self._missed_since = NEVER
+        self._failing_since = NEVER
         self.url = url
-        self.counts = not url
+        self.is_voting = not url
 
-    async def check(self, cluster: str, *, does_etcd_work: bool) -> None:
+    async def check(self, etcd_cluster_id: str, *, is_etcd_available: bool) -> None:
         """Test whether this machine's etcd member counts for etcd's quorum, and set ``counts``.
 
         The test is a read from that member alone. A member answers it only if it has caught up with
@@ -100,20 +100,24 @@ class OwnVote:
                 fault, and leads to no warning about it.
         """
         etcd = self._etcd
-        self._missed_since = min(self._missed_since, clock.elapsed_s())
-        answer = await etcd.ask(self.url, "kv/range", etcd.keys(LAST_WRITE), etcd.timeout_s)
-        self.counts = not isinstance(answer, EtcdError) and cluster_of(answer) == cluster
+        self._failing_since = min(self._failing_since, clock.elapsed_s())
+        answer = await etcd.call_member(
+            self.url, "kv/range", etcd.key_range(LAST_WRITE_KEY), etcd.timeout_s
+        )
+        self.is_voting = (
+            not isinstance(answer, EtcdError) and get_cluster_id(answer) == etcd_cluster_id
+        )
         # While no member works, this one is not to blame.
-        if self.counts or not does_etcd_work:
-            self._missed_since = NEVER
+        if self.is_voting or not is_etcd_available:
+            self._failing_since = NEVER
 
     @property
-    def is_overdue(self) -> bool:
+    def should_warn(self) -> bool:
         """Whether this machine's etcd member has not worked for over 3 s, so a warning is due."""
-        return not self.counts and clock.elapsed_s() > self._missed_since + PATIENCE_S
+        return not self.is_voting and clock.elapsed_s() > self._failing_since + WARNING_DELAY_S
 
 
-class Lag:
+class ReplicationLagMonitor:
     """Notices that a server's replica of the seat table stays behind the table in etcd.
 
     At a busy site a replica is always a few writes behind. So ``is_late`` becomes true only if the
@@ -121,18 +125,18 @@ class Lag:
     """
 
     def __init__(self) -> None:
-        self._awaited = WriteId()
-        self._awaited_since = NEVER
-        self.is_late = False
+        self._target_write = WriteId()
+        self._target_seen_at = NEVER
+        self.is_lagging = False
 
-    def note(self, replica: Lineage, latest: WriteId, limit_s: float) -> None:
+    def update(self, replica: SeatTableLineage, latest: WriteId, max_lag_s: float) -> None:
         """Set ``is_late`` if the replica lacks a write that etcd had over ``limit_s`` seconds ago.
 
         ``replica`` says which writes the replica has, and ``latest`` is etcd's last write now.
         """
         now = clock.elapsed_s()
         # A write that a restored etcd has lost will never come, so a new term begins a new wait.
-        if replica.contains(self._awaited) or latest.token != self._awaited.token:
-            self._awaited = latest
-            self._awaited_since = now
-        self.is_late = now > self._awaited_since + limit_s
+        if replica.contains(self._target_write) or latest.token != self._target_write.token:
+            self._target_write = latest
+            self._target_seen_at = now
+        self.is_lagging = now > self._target_seen_at + max_lag_s

@@ -1,7 +1,7 @@
 """Which servers of a triad are running, and the conclusions that a server draws from that.
 
-A `Roster` tells whether there is a quorum, which role each server has, and which server must bring
-back seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `Roster` at
+A `ClusterState` tells whether there is a quorum, which role each server has, and which server must bring
+back seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `ClusterState` at
 each poll of etcd.
 """
 
@@ -11,13 +11,13 @@ import json
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import asdict, dataclass, field, fields
 
-from palserver.model.digests import PARTS, differing_parts, have_other_keys
+from palserver.model.digests import CONFIG_PARTS, access_keys_differ, differing_parts
 from palserver.model.roles import Role
-from palserver.triad.replication.lineage import Lineage
+from palserver.triad.replication.lineage import SeatTableLineage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Presence:
+class PublishedServerInfo:
     """What a running server writes to etcd about itself, for the other two servers to read.
 
     The fields are stored as JSON that other releases read, so they must keep their names.
@@ -64,7 +64,7 @@ class Presence:
         return json.dumps(asdict(self)).encode()
 
     @classmethod
-    def decode(cls, value: bytes) -> Presence:
+    def decode(cls, value: bytes) -> PublishedServerInfo:
         """Parse the JSON that a server has written to etcd about itself; ignore unknown fields."""
         members = json.loads(value)
         return cls(
@@ -73,7 +73,7 @@ class Presence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Roster:
+class ClusterState:
     """Which servers were running, and who was master, when one server last read etcd.
 
     Attributes:
@@ -84,30 +84,34 @@ class Roster:
         lineage: Which writes the seat table in etcd has.
     """
 
-    own: Presence
-    others: Mapping[str, Presence] = field(default_factory=dict)
+    local: PublishedServerInfo
+    other_servers: Mapping[str, PublishedServerInfo] = field(default_factory=dict)
     master: str = ""
-    joined: Collection[str] = ()
-    lineage: Lineage = field(default_factory=Lineage)
+    ever_joined: Collection[str] = ()
+    lineage: SeatTableLineage = field(default_factory=SeatTableLineage)
 
     @property
-    def peers(self) -> list[Presence]:
+    def peers(self) -> list[PublishedServerInfo]:
         """The other running servers with which this server can form a quorum.
 
         A server counts only if its license and this server's license name each other. For example,
         a machine that was replaced may still run with the old license. The new license of the other
         servers does not name it, so it has no peers and cannot serve.
         """
-        named = [each for each in self.others.values() if each.server in self.own.servers]
-        return [each for each in named if self.own.server in each.servers]
+        named = [each for each in self.other_servers.values() if each.server in self.local.servers]
+        return [each for each in named if self.local.server in each.servers]
 
     @property
-    def absent(self) -> list[str]:
+    def missing_servers(self) -> list[str]:
         """The ids of the other servers of this license that are down, or cut off from etcd."""
-        return [each for each in self.own.servers if each not in {self.own.server, *self.others}]
+        return [
+            each
+            for each in self.local.servers
+            if each not in {self.local.server, *self.other_servers}
+        ]
 
     @property
-    def awaited(self) -> list[str]:
+    def required_for_bootstrap(self) -> list[str]:
         """The ids of the servers that must join a new triad before it may elect its first master.
 
         When a site grows from one server to three, programs still hold seats from the old single
@@ -115,51 +119,51 @@ class Roster:
         So the list has each server that has not joined and whose status has shown that it has been
         master. The list is empty once the triad has had a master.
         """
-        if self.lineage.last_write.token or self.repairer:
+        if self.lineage.last_write.token or self.repair_source:
             return []
-        awaits = {server for each in (self.own, *self.peers) for server in each.awaits}
-        return [each for each in self.own.servers if each in awaits]
+        awaits = {server for each in (self.local, *self.peers) for server in each.awaits}
+        return [each for each in self.local.servers if each in awaits]
 
     @property
-    def is_outsider(self) -> bool:
+    def is_excluded_by_license(self) -> bool:
         """Whether other servers run, but none of them can form a quorum with this server.
 
         A quorum needs two servers whose licenses name each other. That fails when this server has
         been replaced by another machine, or when it is new and the others still have the old
         license.
         """
-        return bool(self.others) and not self.peers
+        return bool(self.other_servers) and not self.peers
 
     @property
     def has_order_mismatch(self) -> bool:
         """Whether another server's license has the same SERVER lines in another order."""
-        own = self.own.servers
+        own = self.local.servers
         return any(each.servers != own and {*each.servers} == {*own} for each in self.peers)
 
     @property
-    def has_other_keys(self) -> bool:
+    def has_access_key_mismatch(self) -> bool:
         """Whether another server is master, and accepts other access keys than this server."""
-        master = self.others.get(self.master)
-        return master is not None and have_other_keys(self.own.digests, master.digests)
+        master = self.other_servers.get(self.master)
+        return master is not None and access_keys_differ(self.local.digests, master.digests)
 
     @property
-    def order(self) -> list[str]:
+    def role_order(self) -> list[str]:
         """The ids of the primary, the secondary and the tertiary, in that order.
 
         This is normally the order of the SERVER lines. If the servers' licenses have those lines in
         different orders, two servers could each take the role of primary. In that case, all servers
         sort the lines by host name.
         """
-        return self.own.alphabetical if self.has_order_mismatch else self.own.servers
+        return self.local.alphabetical if self.has_order_mismatch else self.local.servers
 
-    def role_of(self, server: str) -> Role | None:
+    def get_role(self, server: str) -> Role | None:
         """Return the role of the server with this id; None if this license does not name it."""
-        return dict(zip(self.order, Role, strict=True)).get(server)
+        return dict(zip(self.role_order, Role, strict=True)).get(server)
 
     @property
     def role(self) -> Role:
         """The role of this server."""
-        return list(Role)[self.order.index(self.own.server)]
+        return list(Role)[self.role_order.index(self.local.server)]
 
     @property
     def has_foreign_table(self) -> bool:
@@ -174,34 +178,34 @@ class Roster:
         # table's master, and no server with one of the recorded ids is running.
         meta = self.lineage.meta
         owners = {*meta.servers}
-        if not owners or not owners.isdisjoint(self.own.servers):
+        if not owners or not owners.isdisjoint(self.local.servers):
             return False
-        was_master = any(each.history in meta.masters for each in (self.own, *self.peers))
-        return not was_master or not owners.isdisjoint(self.others)
+        was_master = any(each.history in meta.masters for each in (self.local, *self.peers))
+        return not was_master or not owners.isdisjoint(self.other_servers)
 
     @property
-    def repairer(self) -> str:
+    def repair_source(self) -> str:
         """The id of the server that must write its local copy back to etcd; empty if none must.
 
         That is needed when etcd has lost writes, for example after a restore from a snapshot. The
         server whose copy has the latest lost write does it. Nobody serves until then, since seats
         that are in use would look free.
         """
-        copies = [(each.brings, each.server) for each in (self.own, *self.peers) if each.brings]
+        copies = [(each.brings, each.server) for each in (self.local, *self.peers) if each.brings]
         return max(copies)[1] if copies else ""
 
     @property
-    def may_hold_key(self) -> bool:
+    def may_hold_master_key(self) -> bool:
         """Whether this server may have the master key.
 
         Normally the primary and the secondary may. When etcd has lost seats, for example after a
         restore from a backup, one server writes them back from its local copy. During that time
         only that server may have the master key, even if it is the tertiary.
         """
-        if self.has_foreign_table or self.is_outsider:
+        if self.has_foreign_table or self.is_excluded_by_license:
             return False
-        if self.repairer:
-            return self.repairer == self.own.server
+        if self.repair_source:
+            return self.repair_source == self.local.server
         return self.role is not Role.TERTIARY
 
     @property
@@ -211,13 +215,13 @@ class Roster:
         That server must also regard itself as the primary. It may not, if its license has other
         SERVER lines than this server's license.
         """
-        primary = self.others.get(self.order[0])
+        primary = self.other_servers.get(self.role_order[0])
         if primary is None or not primary.is_ready:
             return False
         return self.has_order_mismatch or primary.servers[0] == primary.server
 
     @property
-    def is_primary_due(self) -> bool:
+    def should_fail_back(self) -> bool:
         """Whether the license has PRIMARY_IS_MASTER, and the primary is ready to take over.
 
         The primary is ready when it runs, has loaded the seat table, and has a working etcd member
@@ -226,21 +230,21 @@ class Roster:
         # After a handover, the status shows one master and two standbys, so an administrator may
         # stop a standby. If the primary's etcd member did not work yet, only one member would be
         # left, and etcd would lose its quorum.
-        is_wanted = self.own.primary_is_master and self.is_primary_ready
-        return is_wanted and self.others[self.order[0]].has_vote
+        is_wanted = self.local.primary_is_master and self.is_primary_ready
+        return is_wanted and self.other_servers[self.role_order[0]].has_vote
 
     @property
-    def master_lacks_vote(self) -> bool:
+    def is_master_member_down(self) -> bool:
         """Whether another server is master, and its etcd member does not count for etcd's quorum.
 
         A server can become master before its own etcd member works, because it also reaches etcd
         through the other two members. etcd then loses its quorum if either of those two stops.
         """
-        master = self.others.get(self.master)
+        master = self.other_servers.get(self.master)
         return master is not None and not master.has_vote
 
     @property
-    def depends_on_master(self) -> bool:
+    def needs_master_for_quorum(self) -> bool:
         """Whether this server would have no quorum if the master stopped, although all three run.
 
         That happens while a license with a new SERVER line has reached only some servers, so that
@@ -248,35 +252,35 @@ class Roster:
         """
         if any(each.server != self.master for each in self.peers):
             return False
-        master = self.others.get(self.master)
+        master = self.other_servers.get(self.master)
         return master is not None and any(
-            server != self.master and server in self.others for server in master.servers
+            server != self.master and server in self.other_servers for server in master.servers
         )
 
-    def _differing_parts(self, other: Presence) -> tuple[str, ...]:
+    def _compare_digests(self, other: PublishedServerInfo) -> tuple[str, ...]:
         if other.served_digests:
-            return differing_parts(self.own.served_digests, other.served_digests)
-        return differing_parts(self.own.digests, other.digests)
+            return differing_parts(self.local.served_digests, other.served_digests)
+        return differing_parts(self.local.digests, other.digests)
 
-    def differences(self) -> Iterator[str]:
+    def mismatch_warnings(self) -> Iterator[str]:
         """Yield a warning for each difference between this server's files and another server's."""
         if self.has_foreign_table:
             yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
-        elif self.is_outsider:
+        elif self.is_excluded_by_license:
             yield "The servers that run have licenses with other SERVER lines. This one waits."
         if self.has_order_mismatch:
             yield "License File SERVER line order mismatch. Using alphabetical order."
-        for other in self.others.values():
-            if {*other.servers}.isdisjoint(self.own.servers):
-                if not (self.has_foreign_table or self.is_outsider):
+        for other in self.other_servers.values():
+            if {*other.servers}.isdisjoint(self.local.servers):
+                if not (self.has_foreign_table or self.is_excluded_by_license):
                     yield f"{other.name} of another triad needs its own --etcd-prefix."
-            elif parts := self._differing_parts(other):
-                what = " and ".join(PARTS[part] for part in parts)
+            elif parts := self._compare_digests(other):
+                what = " and ".join(CONFIG_PARTS[part] for part in parts)
                 yield (
                     f"The files differ: {other.name} has {what}."
                     " Copy the same files to all three servers, and run palserver reread."
                 )
-            if have_other_keys(self.own.digests, other.digests):
+            if access_keys_differ(self.local.digests, other.digests):
                 yield (
                     f"The access keys differ on {other.name}. Start all three servers with"
                     " --access-keys, copy the same file to each, and run palserver reread."

@@ -19,17 +19,17 @@ from collections.abc import Collection, Mapping, Sequence
 
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.server_lines import ServerLine
-from palserver.config.split_brain.startup_gate import LINGER_S, Status
+from palserver.config.split_brain.startup_gate import RESTART_GRACE_S, ServerStatus
 from palserver.model.timing import NEVER
 
 
-def is_unrelated(other: Status, line: ServerLine, cluster: str) -> bool:
+def is_unrelated_server(other: ServerStatus, line: ServerLine, cluster_id: str) -> bool:
     """Whether the server at the address of a triad's SERVER ``line`` is provably another server.
 
     ``cluster`` is the triad's cluster ID; empty if it has none yet. A different ID is not enough,
     because a member that starts alone with an empty state folder also gets a new one.
     """
-    if not cluster or other.cluster == cluster:
+    if not cluster_id or other.cluster == cluster_id:
         return False
     if line.key and other.key and line.key != other.key:
         return True
@@ -39,20 +39,22 @@ def is_unrelated(other: Status, line: ServerLine, cluster: str) -> bool:
     return not is_hostid_of(line.hostid, found)
 
 
-def find_awaited(partners: Sequence[Status], features: Collection[str]) -> list[str]:
+def find_blocking_standalone_servers(
+    peers: Sequence[ServerStatus], features: Collection[str]
+) -> list[str]:
     """Return the names of the lone servers for which a stopped server would wait after its start.
 
     ``partners`` has the status replies of the other two machines, and ``features`` are the features
     of the triad's license.
     """
     # A triad that already has a master goes on serving.
-    if any(len(each.triad) > 1 and each.master for each in partners):
+    if any(len(each.triad) > 1 and each.master for each in peers):
         return []
-    singles = [each for each in partners if len(each.triad) == 1 and each.quorum]
+    singles = [each for each in peers if len(each.triad) == 1 and each.quorum]
     return [e.node for e in singles if e.features is None or not {*features}.isdisjoint(e.features)]
 
 
-class LoneServers:
+class StandaloneServerTracker:
     """Tracks the machines of a triad that run as single servers and grant the triad's seats.
 
     Attributes:
@@ -61,8 +63,8 @@ class LoneServers:
     """
 
     def __init__(self) -> None:
-        self.names: dict[str, str] = {}
-        self._silent_since: dict[str, float] = {}
+        self.servers: dict[str, str] = {}
+        self._missing_since: dict[str, float] = {}
 
     def update(self, serving: Mapping[str, str], now: float) -> None:
         """Record which machines of the triad have just been found running as single servers.
@@ -70,18 +72,20 @@ class LoneServers:
         ``serving`` maps the id of each to its ``port@host``. A machine that was recorded earlier
         and is missing from ``serving`` stays recorded for 10 s, since it may only be restarting.
         """
-        self._silent_since = {
-            server: min(self._silent_since.get(server, NEVER), now)
-            for server in self.names
+        self._missing_since = {
+            server: min(self._missing_since.get(server, NEVER), now)
+            for server in self.servers
             if server not in serving
         }
-        recent = [each for each, since in self._silent_since.items() if now < since + LINGER_S]
-        self.names = {server: self.names[server] for server in recent} | {**serving}
+        recent = [
+            each for each, since in self._missing_since.items() if now < since + RESTART_GRACE_S
+        ]
+        self.servers = {server: self.servers[server] for server in recent} | {**serving}
 
-    def forget(self, server: str) -> None:
+    def discard(self, server: str) -> None:
         """Stop counting the machine with the id ``server`` as a single server, without any delay.
 
         This is for a machine whose status shows that it runs with a license for three servers
         again.
         """
-        self.names.pop(server, None)
+        self.servers.pop(server, None)

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from palserver.triad.etcd.client import EtcdError
-from palserver.triad.etcd.gateway import end_task
+from palserver.triad.etcd.gateway import cancel_and_wait
 
-RETRY_S = 0.2
+RETRY_INTERVAL_S = 0.2
 
 
-class BackgroundLoop:
+class RepeatingTask:
     """Runs the coroutine function ``job`` over and over in a background task.
 
     ``job`` is started again 0.2 s after it has returned or raised EtcdError. Any other error ends
@@ -37,11 +37,11 @@ class BackgroundLoop:
     async def stop(self) -> None:
         """Cancel the task, and return when it has ended."""
         if self._task is not None:
-            await end_task(self._task)
+            await cancel_and_wait(self._task)
             self._task = None
 
     async def _repeat(self) -> None:
         while True:
             with suppress(EtcdError):
                 await self._job()
-            await asyncio.sleep(RETRY_S)
+            await asyncio.sleep(RETRY_INTERVAL_S)

@@ -19,16 +19,16 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from palclient.platforms.files import make_private_directory, open_private
 from palserver.model.addresses import is_loopback
-from palserver.triad.etcd.member_config import CA_FILE, Member
+from palserver.triad.etcd.member_config import CA_FILE, EtcdMember
 
 LIFETIME = timedelta(days=20 * 365)
-CA_KEY = "etcd-ca.key"
+CA_KEY_FILE = "etcd-ca.key"
 PEM = serialization.Encoding.PEM
 
 Key = ec.EllipticCurvePrivateKey
 
 
-def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
+def write_missing_certificates(folder: Path, members: Sequence[EtcdMember]) -> Iterator[Path]:
     """Write the certificate files for etcd that ``folder`` lacks, and yield each new path.
 
     These are the certificate authority's certificate and private key, and one file for each of the
@@ -37,31 +37,31 @@ def write_missing(folder: Path, members: Sequence[Member]) -> Iterator[Path]:
     make_private_directory(folder)
     if not (folder / CA_FILE).exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        yield _write(folder / CA_KEY, private_pem(key))
-        yield _write(folder / CA_FILE, _authority(key))
+        yield _write(folder / CA_KEY_FILE, private_pem(key))
+        yield _write(folder / CA_FILE, _create_ca_certificate(key))
     issuer = x509.load_pem_x509_certificate((folder / CA_FILE).read_bytes())
-    signer = serialization.load_pem_private_key((folder / CA_KEY).read_bytes(), None)
+    signer = serialization.load_pem_private_key((folder / CA_KEY_FILE).read_bytes(), None)
     if not isinstance(signer, Key) or signer.public_key() != issuer.public_key():
-        raise ValueError(f"{CA_KEY} is not the key that was made with {CA_FILE}")
+        raise ValueError(f"{CA_KEY_FILE} is not the key that was made with {CA_FILE}")
     for member in members:
         path = folder / member.certificate_file
         if not path.exists():
             yield _write(path, _issue(member.host, issuer.subject, signer))
 
 
-def _authority(key: Key) -> bytes:
-    name = name_of("palserver etcd authority")
-    return for_authority(_builder(name, key, name)).sign(key, hashes.SHA256()).public_bytes(PEM)
+def _create_ca_certificate(key: Key) -> bytes:
+    name = build_subject("palserver etcd authority")
+    return add_ca_extensions(_builder(name, key, name)).sign(key, hashes.SHA256()).public_bytes(PEM)
 
 
 def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
-    builder = _builder(name_of("palserver etcd member"), key, issuer)
-    builder = for_member(builder, host, signer.public_key())
+    builder = _builder(build_subject("palserver etcd member"), key, issuer)
+    builder = add_member_extensions(builder, host, signer.public_key())
     return builder.sign(signer, hashes.SHA256()).public_bytes(PEM) + private_pem(key)
 
 
-def for_authority(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
+def add_ca_extensions(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
     """Add the X.509 extensions of an authority that signs the certificates of etcd members."""
     # It signs only certificates and revocation lists.
     usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
@@ -69,7 +69,7 @@ def for_authority(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
     return builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
 
 
-def for_member(
+def add_member_extensions(
     builder: x509.CertificateBuilder,
     host: str,
     issuer: ec.EllipticCurvePublicKey | Ed25519PublicKey,
@@ -98,7 +98,7 @@ def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.Certificat
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
 
 
-def name_of(text: str) -> x509.Name:
+def build_subject(text: str) -> x509.Name:
     """Return an X.509 name with ``text`` as its organization, for the subject of a certificate."""
     # No common name: with users enabled, etcd's gateway refuses a certificate that has one.
     return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, text)])

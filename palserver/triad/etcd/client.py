@@ -16,28 +16,34 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from typing import NamedTuple
 
-from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, EtcdError, Gateway, Json, MemberRequest
+from palserver.triad.etcd.gateway import (
+    TIMEOUT_PREFIX,
+    EtcdError,
+    GatewayTransport,
+    Json,
+    MemberRequest,
+)
 
 __all__ = [
     "OUT_OF_RANGE",
     "PERMISSION_DENIED",
-    "Entry",
-    "Etcd",
+    "EtcdClient",
     "EtcdError",
     "Json",
-    "cluster_of",
-    "raft_term_of",
-    "revision_of",
+    "KeyValue",
+    "get_cluster_id",
+    "get_raft_term",
+    "get_revision",
 ]
 
-PAGE_KEYS = (1_000, 2_000, 4_000)
+PAGE_SIZES = (1_000, 2_000, 4_000)
 """How many etcd keys the first, the second and each later request of a long read fetches.
 
 The numbers grow to keep the requests few, because etcd walks over all remaining keys each time.
 """
 
-PAGE_LIMIT_S = 30.0
-RETRY_S = 0.05
+LONG_TIMEOUT_S = 30.0
+RETRY_INTERVAL_S = 0.05
 
 NESTED_OPERATIONS = 64
 """How many operations go into each inner transaction when a large etcd transaction is split.
@@ -50,10 +56,10 @@ transaction. 64 inner transactions of 64 operations each are within that limit.
 PERMISSION_DENIED = 7
 OUT_OF_RANGE = 11
 _UNAUTHENTICATED = 16
-_FINAL = frozenset({3, 5, PERMISSION_DENIED, 9, OUT_OF_RANGE})
+_PERMANENT_CODES = frozenset({3, 5, PERMISSION_DENIED, 9, OUT_OF_RANGE})
 
 
-class Entry(NamedTuple):
+class KeyValue(NamedTuple):
     """A key of etcd with its value.
 
     Attributes:
@@ -65,12 +71,12 @@ class Entry(NamedTuple):
 
     key: str
     value: bytes
-    created: int
-    changed: int
+    create_revision: int
+    mod_revision: int
     lease: int
 
 
-class Etcd:
+class EtcdClient:
     """A client for one etcd cluster, which uses only the etcd keys that begin with ``prefix``.
 
     `get`, `put`, `created_at` and `equals` only build the parts of a transaction, and `transact`
@@ -95,10 +101,10 @@ class Etcd:
         self.urls = tuple(urls)
         self.url = self.urls[0]
         self.timeout_s = timeout_s
-        self.gateway = Gateway(tls)
+        self.gateway = GatewayTransport(tls)
         self.prefix = prefix
         self._user = user
-        self._last_took_s = 0.0
+        self._last_latency_s = 0.0
         self._tokens: dict[str, str] = {}
         self._logins: dict[str, asyncio.Task[EtcdError | None]] = {}
 
@@ -108,13 +114,13 @@ class Etcd:
             login.cancel()
         await self.gateway.close()
 
-    def use(self, urls: Sequence[str]) -> None:
+    def set_endpoints(self, urls: Sequence[str]) -> None:
         """Send further requests to the etcd members at these URLs."""
         self.urls = tuple(urls)
         if self.url not in self.urls:
             self.url = self.urls[0]
 
-    def below(self, prefix: str) -> Etcd:
+    def with_prefix(self, prefix: str) -> EtcdClient:
         """Return a client that uses the same connections to etcd, but another key ``prefix``."""
         other = copy.copy(self)
         other.prefix = prefix
@@ -128,62 +134,64 @@ class Etcd:
             raise EtcdError("the keys of this triad have not been found yet")
         return self.prefix.encode()
 
-    def keys(self, key: str) -> Json:
+    def key_range(self, key: str) -> Json:
         """Return the part of a request that selects one etcd key, or all keys with a prefix.
 
         If ``key`` is empty or ends with a slash, it selects all keys that begin with it.
         """
         whole = self._prefix + key.encode()
         if whole.endswith(b"/"):
-            return {"key": _text(whole), "range_end": _text(whole[:-1] + b"0")}
-        return {"key": _text(whole)}
+            return {"key": _to_base64(whole), "range_end": _to_base64(whole[:-1] + b"0")}
+        return {"key": _to_base64(whole)}
 
-    def get(self, key: str) -> Json:
+    def get_op(self, key: str) -> Json:
         """Return the operation for `transact` that reads an etcd key.
 
         If ``key`` ends with a slash, the operation reads all keys that begin with it.
         """
-        return {"request_range": self.keys(key)}
+        return {"request_range": self.key_range(key)}
 
-    def put(self, key: str, value: bytes | None, lease: int = 0) -> Json:
+    def put_op(self, key: str, value: bytes | None, lease: int = 0) -> Json:
         """Return the operation for `transact` that writes or deletes an etcd key.
 
         A ``value`` of None deletes the key; if ``key`` ends with a slash, it deletes all keys that
         begin with it. ``lease`` is the id of an etcd lease, at whose end etcd deletes the key.
         """
-        request = self.keys(key)
+        request = self.key_range(key)
         if value is None:
             return {"request_delete_range": request}
-        request["value"] = _text(value)
+        request["value"] = _to_base64(value)
         if lease:
             request["lease"] = str(lease)
         return {"request_put": request}
 
-    def created_at(self, key: str, revision: int) -> Json:
+    def compare_create_revision(self, key: str, revision: int) -> Json:
         """Return the condition for `transact` that an etcd key was created at this revision.
 
         With the revision 0, the condition is that the key does not exist.
         """
-        return {**self.keys(key), "target": "CREATE", "create_revision": str(revision)}
+        return {**self.key_range(key), "target": "CREATE", "create_revision": str(revision)}
 
-    def equals(self, key: str, value: bytes | None) -> Json:
+    def compare_value(self, key: str, value: bytes | None) -> Json:
         """Return the condition for `transact` that an etcd key has this ``value``.
 
         If ``value`` is None, the condition is that the key does not exist.
         """
         if value is None:
-            return self.created_at(key, 0)
-        return {**self.keys(key), "target": "VALUE", "value": _text(value)}
+            return self.compare_create_revision(key, 0)
+        return {**self.key_range(key), "target": "VALUE", "value": _to_base64(value)}
 
-    def entries(self, answer: Json) -> dict[str, Entry]:
+    def parse_entries(self, answer: Json) -> dict[str, KeyValue]:
         """Return the entries that etcd's ``answer`` to a read or a transaction contains, by key."""
         ranges = [each.get("response_range", {}) for each in answer.get("responses", ())]
-        found = [self._entry(pair) for each in (answer, *ranges) for pair in each.get("kvs", ())]
+        found = [
+            self._parse_entry(pair) for each in (answer, *ranges) for pair in each.get("kvs", ())
+        ]
         return {entry.key: entry for entry in found}
 
-    def _entry(self, pair: Json) -> Entry:
+    def _parse_entry(self, pair: Json) -> KeyValue:
         # The gateway leaves out members that are zero or empty.
-        return Entry(
+        return KeyValue(
             b64decode(pair["key"])[len(self._prefix) :].decode(errors="replace"),
             b64decode(pair.get("value", "")),
             int(pair.get("create_revision", 0)),
@@ -221,48 +229,48 @@ class Etcd:
                 raise
         # Beyond its quota, etcd 3.4.16 refuses even a transaction that only reads.
         first = await self.call("kv/range", ranges[0])
-        then = {"revision": revision_of(first)}
+        then = {"revision": get_revision(first)}
         found = [first, *[await self.call("kv/range", each | then) for each in ranges[1:]]]
         return {"header": first["header"], "responses": [{"response_range": e} for e in found]}
 
-    async def pages(
-        self, folder: str, sizes: Sequence[int] = PAGE_KEYS, *, keys_only: bool = False
-    ) -> AsyncIterator[tuple[int, Mapping[str, Entry]]]:
+    async def read_pages(
+        self, folder: str, sizes: Sequence[int] = PAGE_SIZES, *, keys_only: bool = False
+    ) -> AsyncIterator[tuple[int, Mapping[str, KeyValue]]]:
         """Read all etcd keys with the prefix ``folder``, one page at a time, as of one revision.
 
         Yields that revision and the entries of each page. ``sizes`` has the number of keys for the
         first page, the second and so on; its last number repeats. ``keys_only`` leaves out the
         values.
         """
-        request = self.keys(folder)
+        request = self.key_range(folder)
         limits = iter(sizes)
         if keys_only:
             request["keys_only"] = True
         has_more = True
         while has_more:
             request["limit"] = next(limits, sizes[-1])
-            answer = await self.call("kv/range", request, timeout_s=PAGE_LIMIT_S)
-            yield request.setdefault("revision", revision_of(answer)), self.entries(answer)
+            answer = await self.call("kv/range", request, timeout_s=LONG_TIMEOUT_S)
+            yield request.setdefault("revision", get_revision(answer)), self.parse_entries(answer)
             if has_more := answer.get("more", False):
-                request["key"] = _text(b64decode(answer["kvs"][-1]["key"]) + b"\0")
+                request["key"] = _to_base64(b64decode(answer["kvs"][-1]["key"]) + b"\0")
 
-    async def watch(self, folder: str, after: int) -> AsyncGenerator[list[Entry], None]:
+    async def watch(self, folder: str, after: int) -> AsyncGenerator[list[KeyValue], None]:
         """Yield the changes to etcd keys with the prefix ``folder``, as they happen.
 
         Each list has the changes of one or more whole transactions, beginning after the revision
-        ``after``. A deleted key is an `Entry` whose ``created`` is 0.
+        ``after``. A deleted key is an `KeyValue` whose ``created`` is 0.
 
         The changes come from a single etcd member. If that member freezes, this generator just
         waits, and raises no error.
         """
-        body = {"create_request": {**self.keys(folder), "start_revision": after + 1}}
-        request = self._request(self.url, "watch", body, self.timeout_s)
+        body = {"create_request": {**self.key_range(folder), "start_revision": after + 1}}
+        request = self._build_request(self.url, "watch", body, self.timeout_s)
         async with aclosing(self.gateway.stream(request)) as results:
             async for result in results:
                 if result.get("canceled"):
                     raise EtcdError(result.get("cancel_reason", "compacted"), OUT_OF_RANGE)
                 if events := result.get("events"):
-                    yield [self._entry(event["kv"]) for event in events]
+                    yield [self._parse_entry(event["kv"]) for event in events]
 
     async def call(self, path: str, body: Json, *, timeout_s: float | None = None) -> Json:
         """Send a request to etcd, and return the answer of the first etcd member that succeeds.
@@ -278,13 +286,13 @@ class Etcd:
         failure = EtcdError(f"{TIMEOUT_PREFIX} within {timeout_s:g} s")
         asked: dict[asyncio.Task[Json | EtcdError], tuple[str, float]] = {}
         # A slow cluster must not get each request several times.
-        late_s = min(timeout_s / 3, max(timeout_s / 10, 2 * self._last_took_s))
+        late_s = min(timeout_s / 3, max(timeout_s / 10, 2 * self._last_latency_s))
         try:
             # Also a member that still owes an answer is asked again: etcd drops, without a word,
             # what it has forwarded to a leader that is lost.
             while loop.time() < deadline:
                 url = self.urls[turn % len(self.urls)]
-                asking = loop.create_task(self.ask(url, path, body, timeout_s + late_s))
+                asking = loop.create_task(self.call_member(url, path, body, timeout_s + late_s))
                 asked[asking] = url, loop.time()
                 turn += 1
                 done, _ = await asyncio.wait(
@@ -295,21 +303,21 @@ class Etcd:
                     if not isinstance(answer, EtcdError):
                         if url in self.urls:  # `use` may have dropped it meanwhile
                             self.url = url
-                        self._last_took_s = loop.time() - asked_at
+                        self._last_latency_s = loop.time() - asked_at
                         return answer
-                    if _is_final(answer):
+                    if _is_permanent(answer):
                         raise answer
                     # A member's own refusal says more than a failed connection to another.
                     failure = answer if answer.code or not failure.code else failure
                 if done:
-                    await asyncio.sleep(RETRY_S)
+                    await asyncio.sleep(RETRY_INTERVAL_S)
             raise failure
         finally:
             for task in asked:
                 task.cancel()
 
-    async def ask(
-        self, url: str, path: str, body: Json, timeout_s: float = PAGE_LIMIT_S
+    async def call_member(
+        self, url: str, path: str, body: Json, timeout_s: float = LONG_TIMEOUT_S
     ) -> Json | EtcdError:
         """Send a request once, to the etcd member at ``url``; return its answer or the error."""
         try:
@@ -320,7 +328,7 @@ class Etcd:
                 async with asyncio.timeout(timeout_s):
                     if refused := await asyncio.shield(self._logins[url]):
                         return refused
-            return await self.gateway.post(self._request(url, path, body, timeout_s))
+            return await self.gateway.post(self._build_request(url, path, body, timeout_s))
         except TimeoutError:
             return EtcdError(f"{TIMEOUT_PREFIX} in time")
         except EtcdError as error:
@@ -331,13 +339,13 @@ class Etcd:
     async def _log_in(self, url: str, name: str, password: str) -> EtcdError | None:
         login = {"name": name, "password": password}
         try:
-            request = self._request(url, "auth/authenticate", login, PAGE_LIMIT_S)
+            request = self._build_request(url, "auth/authenticate", login, LONG_TIMEOUT_S)
             self._tokens[url] = (await self.gateway.post(request))["token"]
         except EtcdError as error:
             return error
         return None
 
-    def _request(self, url: str, path: str, body: Json, timeout_s: float) -> MemberRequest:
+    def _build_request(self, url: str, path: str, body: Json, timeout_s: float) -> MemberRequest:
         # With this header a member without a leader refuses at once, and ends its watches.
         headers = {"grpc-metadata-hasleader": "true"}
         if url in self._tokens:
@@ -345,30 +353,32 @@ class Etcd:
         return MemberRequest(url, path, body, headers, timeout_s)
 
 
-def revision_of(answer: Json) -> int:
+def get_revision(answer: Json) -> int:
     """Return the revision that etcd had reached when it sent this ``answer``."""
     return int(answer["header"]["revision"])
 
 
-def cluster_of(answer: Json) -> str:
+def get_cluster_id(answer: Json) -> str:
     """Return the id of the etcd cluster from which an ``answer`` has come."""
     return str(answer["header"].get("cluster_id", ""))
 
 
-def raft_term_of(answer: Json) -> int:
+def get_raft_term(answer: Json) -> int:
     """Return etcd's Raft term from an ``answer``: a number that rises with each new etcd leader."""
     return int(answer["header"].get("raft_term", 0))
 
 
-def _is_final(error: EtcdError) -> bool:
+def _is_permanent(error: EtcdError) -> bool:
     """Return whether every member of etcd would give this error, so that a retry is useless.
 
     The error code usually decides. The exception is a *learner*, a new etcd member that is still
     catching up. It refuses requests with a code that is otherwise final, although another member
     would accept them.
     """
-    return error.is_out_of_space or (error.code in _FINAL and "for learner" not in str(error))
+    return error.is_out_of_space or (
+        error.code in _PERMANENT_CODES and "for learner" not in str(error)
+    )
 
 
-def _text(content: bytes) -> str:
+def _to_base64(content: bytes) -> str:
     return b64encode(content).decode("ascii")

@@ -18,10 +18,10 @@ import httpx
 Json = dict[str, Any]
 Result = TypeVar("Result")
 
-CANCEL_AGAIN_S = 0.2
+CANCEL_INTERVAL_S = 0.2
 # The message of every timeout starts with this, which tells a slow etcd from one that refuses.
 TIMEOUT_PREFIX = "no answer"
-_KNOWN = {"header", "alarms"}
+_ETCD_RESPONSE_FIELDS = {"header", "alarms"}
 """A JSON answer that is not empty must have one of these fields, or it is not from etcd."""
 
 
@@ -51,7 +51,7 @@ class MemberRequest(NamedTuple):
     timeout_s: float
 
 
-class Gateway:
+class GatewayTransport:
     """The HTTP connections to all members of etcd.
 
     Its coroutines raise EtcdError, and may be cancelled.
@@ -65,7 +65,7 @@ class Gateway:
 
     async def post(self, request: MemberRequest) -> Json:
         """Send one request to one etcd member, and return its answer."""
-        return await self._wait_for(self._detach(self._post(request)), request.timeout_s)
+        return await self._wait_for(self._run_detached(self._post(request)), request.timeout_s)
 
     async def stream(self, request: MemberRequest) -> AsyncGenerator[Json, None]:
         """Send a request whose answer never ends, such as a watch, and yield each of its messages.
@@ -75,19 +75,19 @@ class Gateway:
         # Reading must be cancelled in the end, so the connection has a pool that ends with it.
         pool = self._new_pool()
         self._stream_pools.add(pool)
-        opening = self._detach(pool.handle_async_request(_http_request(request, read_s=None)))
+        opening = self._run_detached(pool.handle_async_request(_http_request(request, read_s=None)))
         try:
             response = await self._wait_for(opening, request.timeout_s)
             async for line in response.aiter_lines():
-                yield _result(line, response.status_code)
+                yield _parse_response(line, response.status_code)
         except (httpx.HTTPError, OSError) as error:
-            raise EtcdError(_cause(error)) from error
+            raise EtcdError(_describe_error(error)) from error
         finally:
-            self._detach(self._close_stream(pool, opening, request.timeout_s))
+            self._run_detached(self._close_stream(pool, opening, request.timeout_s))
 
     async def close(self) -> None:
         """Close all connections."""
-        await asyncio.gather(*map(end_task, list(self._tasks)))
+        await asyncio.gather(*map(cancel_and_wait, list(self._tasks)))
         for pool in (self._http, *self._stream_pools):
             await pool.aclose()
 
@@ -101,7 +101,7 @@ class Gateway:
             _http_request(request, read_s=request.timeout_s)
         )
         try:
-            return _result(await response.aread(), response.status_code)
+            return _parse_response(await response.aread(), response.status_code)
         finally:
             await response.aclose()
 
@@ -110,18 +110,18 @@ class Gateway:
     ) -> None:
         # By then, connecting and the handshake have ended in one way or the other.
         await asyncio.wait([opening], timeout=3 * timeout_s)
-        await end_task(opening)
+        await cancel_and_wait(opening)
         await pool.aclose()
         self._stream_pools.discard(pool)
 
-    def _detach(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+    def _run_detached(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Run ``work`` as a task that goes on if its caller is cancelled."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._forget)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _forget(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
             task.exception()  # or asyncio would log the error of a request that nobody awaits
@@ -133,17 +133,17 @@ class Gateway:
         try:
             return task.result()
         except (httpx.HTTPError, OSError) as error:
-            raise EtcdError(_cause(error)) from error
+            raise EtcdError(_describe_error(error)) from error
 
 
-async def end_task(task: asyncio.Task[Any]) -> None:
+async def cancel_and_wait(task: asyncio.Task[Any]) -> None:
     """Cancel a task, and return when it has ended.
 
     The task is cancelled again every 0.2 s, because httpx can swallow a cancellation that arrives
     while it opens a connection.
     """
     while task.cancel():
-        await asyncio.wait([task], timeout=CANCEL_AGAIN_S)
+        await asyncio.wait([task], timeout=CANCEL_INTERVAL_S)
 
 
 def tls_extensions(url: httpx.URL) -> dict[str, str]:
@@ -164,7 +164,7 @@ def _http_request(request: MemberRequest, *, read_s: float | None) -> httpx.Requ
     )
 
 
-def _result(content: bytes | str, status: int) -> Json:
+def _parse_response(content: bytes | str, status: int) -> Json:
     """Return the JSON of an answer from etcd, or raise EtcdError if it reports an error.
 
     ``content`` is the body of an HTTP response, or one message of a streamed body. ``status`` is
@@ -178,7 +178,11 @@ def _result(content: bytes | str, status: int) -> Json:
     if isinstance(answer, dict):
         result = answer.get("result", answer)
         # The list of alarms has no header.
-        if status == 200 and isinstance(result, dict) and (not result or _KNOWN & result.keys()):
+        if (
+            status == 200
+            and isinstance(result, dict)
+            and (not result or _ETCD_RESPONSE_FIELDS & result.keys())
+        ):
             return result
         error = answer["error"] if isinstance(answer.get("error"), dict) else answer
         code = error.get("grpc_code", error.get("code"))
@@ -187,7 +191,7 @@ def _result(content: bytes | str, status: int) -> Json:
     raise EtcdError(f"not the JSON gateway of etcd 3.4 or later: HTTP {status} {content[:120]!r}")
 
 
-def _cause(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, TimeoutError | httpx.TimeoutException):
         return f"{TIMEOUT_PREFIX} in time"
     return str(error).rstrip(".") or "the connection was closed"

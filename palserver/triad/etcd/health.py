@@ -10,27 +10,27 @@ from contextlib import suppress
 
 from palserver import clock
 from palserver.triad.etcd import versions
-from palserver.triad.etcd.client import Etcd, EtcdError, Json, revision_of
+from palserver.triad.etcd.client import EtcdClient, EtcdError, Json, get_revision
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, MemberRequest
 
-SLOW_S = 0.5
-SLOW_SHOWN_S = 10.0
-CHECK_S = 10.0
-CLEAN_S = 60.0
-PROBE_S = 2.0
-DEFRAGMENT_LIMIT_S = 120.0
+SLOW_RESPONSE_S = 0.5
+SLOW_WARNING_DURATION_S = 10.0
+CHECK_INTERVAL_S = 10.0
+RECLAIM_INTERVAL_S = 60.0
+PROBE_INTERVAL_S = 2.0
+DEFRAGMENT_TIMEOUT_S = 120.0
 
-FULL = (
+OUT_OF_SPACE_MESSAGE = (
     "etcd is out of space (NOSPACE), so no seat is granted or returned. Run etcdctl compact,"
     " defrag --cluster and alarm disarm, and switch on its automatic compaction."
 )
 
-TWO_LOST = (
+REBUILD_MANAGED_ADVICE = (
     "If two machines are gone for good or have lost their data, set up etcd anew: stop all three"
     " servers, give each the license for the present machines, delete the folder etcd in each state"
     " folder, and start them again, the surviving one first. The seats are kept."
 )
-TWO_LOST_OF_OWN_ETCD = (
+REBUILD_EXTERNAL_ADVICE = (
     'If two members are gone for good or have lost their data, set up etcd anew: see "Restore a'
     ' triad" in the manual. The seats are kept.'
 )
@@ -38,7 +38,7 @@ TWO_LOST_OF_OWN_ETCD = (
 log = logging.getLogger("palserver")
 
 
-class Health:
+class EtcdHealthMonitor:
     """What one server knows about the state of etcd.
 
     Attributes:
@@ -51,56 +51,56 @@ class Health:
             has started.
     """
 
-    def __init__(self, etcd: Etcd) -> None:
+    def __init__(self, etcd: EtcdClient) -> None:
         self._etcd = etcd
         self._statuses: dict[str, Json | EtcdError] = {}
         self._versions: dict[str, str] = {}
-        self._check_at = -math.inf
-        self._clean_at = -math.inf
+        self._next_check_at = -math.inf
+        self._next_reclaim_at = -math.inf
         self._slow_until = -math.inf
         self._was_slow = False
         self.is_full = False
-        self.failure = ""
-        self.own_url = ""
-        self.recipe = TWO_LOST_OF_OWN_ETCD
-        self.member_faults: Callable[[], Sequence[str]] = tuple
+        self.last_error = ""
+        self.local_url = ""
+        self.rebuild_advice = REBUILD_EXTERNAL_ADVICE
+        self.get_local_faults: Callable[[], Sequence[str]] = tuple
 
-    def note_answer(self, took_s: float) -> None:
+    def record_latency(self, took_s: float) -> None:
         """Record that a request to etcd took ``took_s`` seconds, to notice when etcd is slow.
 
         After two slow answers in a row, the status warns for 10 s. A single slow answer causes no
         warning, since that is normal while etcd elects a leader.
         """
-        if took_s > SLOW_S and self._was_slow:
-            self._slow_until = clock.elapsed_s() + SLOW_SHOWN_S
-        self._was_slow = took_s > SLOW_S
+        if took_s > SLOW_RESPONSE_S and self._was_slow:
+            self._slow_until = clock.elapsed_s() + SLOW_WARNING_DURATION_S
+        self._was_slow = took_s > SLOW_RESPONSE_S
 
     @property
-    def cause(self) -> str:
+    def outage_cause(self) -> str:
         """Why etcd cannot be used, with the remedy; empty if it can."""
         if self.is_full:
-            return FULL
-        return self._explain_failure() if self.failure else ""
+            return OUT_OF_SPACE_MESSAGE
+        return self._explain_failure() if self.last_error else ""
 
     def _explain_failure(self) -> str:
-        failure = self.failure
+        failure = self.last_error
         errors = [each for each in self._statuses.values() if isinstance(each, EtcdError)]
         no_quorum = (
             "etcd has no quorum: two of its three members must run and reach each other. Start a"
-            f" second one, or repair the network between them. {self.recipe}"
+            f" second one, or repair the network between them. {self.rebuild_advice}"
         )
         if any("no leader" in str(each) for each in (failure, *errors)):
             # If this machine's member is one of the missing two, its fault has the remedy. The
             # general advice would send the administrator to the network, or to a new etcd.
-            own = self._statuses.get(self.own_url)
-            if isinstance(own, EtcdError) and not own.code and (faults := self.member_faults()):
+            own = self._statuses.get(self.local_url)
+            if isinstance(own, EtcdError) and not own.code and (faults := self.get_local_faults()):
                 return f"etcd has no quorum. {faults[0]}"
             return no_quorum
         if errors and len(errors) == len(self._statuses) and not any(each.code for each in errors):
-            if faults := self.member_faults():
+            if faults := self.get_local_faults():
                 return faults[0]
             # From its start until its first quorum, a member takes connections but answers nothing.
-            if str(self._statuses.get(self.own_url)).startswith(TIMEOUT_PREFIX):
+            if str(self._statuses.get(self.local_url)).startswith(TIMEOUT_PREFIX):
                 return no_quorum
             return (
                 "No etcd member answers: etcd is down, unreachable or too slow."
@@ -113,10 +113,10 @@ class Health:
 
     def problems(self) -> Iterator[str]:
         """Yield warnings that etcd is unusable, is slow, or has a member that does not answer."""
-        if cause := self.cause:
+        if cause := self.outage_cause:
             yield cause
         if clock.elapsed_s() < self._slow_until:
-            yield f"etcd is slow: answers take more than {SLOW_S:g} s. Check its disks and network."
+            yield f"etcd is slow: answers take more than {SLOW_RESPONSE_S:g} s. Check its disks and network."
         for url, status in self._statuses.items():
             if isinstance(status, EtcdError) and not status.code:
                 yield f"The etcd member {url} does not answer: {status}."
@@ -130,7 +130,7 @@ class Health:
         """Yield a sentence for each version of etcd in use that works, but should be replaced."""
         return versions.advice(self._versions.values())
 
-    async def _note_versions(self) -> None:
+    async def _record_versions(self) -> None:
         """Remember which version of etcd each etcd member runs, for warnings about versions.
 
         A member that is down keeps its last known version. It may have crashed because that version
@@ -141,14 +141,14 @@ class Health:
             if isinstance(status, dict):
                 said = status.get("version")
             else:
-                said = await self._ask_version(url) if "no leader" in str(status) else ""
-            if version := versions.version_in(said):
+                said = await self._query_version(url) if "no leader" in str(status) else ""
+            if version := versions.extract_version(said):
                 self._versions[url] = version
 
-    async def _ask_version(self, url: str) -> object:
+    async def _query_version(self, url: str) -> object:
         """Ask an etcd member that has no leader for its version; return "" if it does not answer.
 
-        The request goes straight to the HTTP gateway. The class `Etcd` would add a header that
+        The request goes straight to the HTTP gateway. The class `EtcdClient` would add a header that
         tells a member to refuse the request while it has no leader.
         """
         with suppress(EtcdError):
@@ -156,7 +156,7 @@ class Health:
             return (await self._etcd.gateway.post(request)).get("version")
         return ""
 
-    async def check(self, *, may_clean: bool) -> None:
+    async def check(self, *, reclaim_space: bool) -> None:
         """Ask each etcd member for its status, and record its faults and its version.
 
         While etcd has no known fault, this does nothing if the last check was under 10 s ago. If
@@ -164,32 +164,32 @@ class Health:
         """
         etcd = self._etcd
         now = clock.elapsed_s()
-        if now < self._check_at and not any(self.problems()):
+        if now < self._next_check_at and not any(self.problems()):
             return
-        self._check_at = now + CHECK_S
+        self._next_check_at = now + CHECK_INTERVAL_S
         urls = etcd.urls
-        asked = [etcd.ask(url, "maintenance/status", {}, etcd.timeout_s) for url in urls]
+        asked = [etcd.call_member(url, "maintenance/status", {}, etcd.timeout_s) for url in urls]
         self._statuses = dict(zip(urls, await asyncio.gather(*asked), strict=True))
-        await self._note_versions()
+        await self._record_versions()
         alarms = [each.get("errors") for each in self._statuses.values() if isinstance(each, dict)]
         if self.is_full or "NOSPACE" in str(alarms):
-            await self._probe()
-        if self.is_full and may_clean and now >= self._clean_at:
-            cleaning = asyncio.create_task(self._clean())
+            await self._probe_free_space()
+        if self.is_full and reclaim_space and now >= self._next_reclaim_at:
+            cleaning = asyncio.create_task(self._reclaim_space())
             try:
                 # An answer may take minutes, or be lost, while somebody else frees the space.
-                while not (await asyncio.wait([cleaning], timeout=PROBE_S))[0]:
-                    if await self._probe():
+                while not (await asyncio.wait([cleaning], timeout=PROBE_INTERVAL_S))[0]:
+                    if await self._probe_free_space():
                         break
                 if cleaning.done():
                     cleaning.result()
             except EtcdError as error:
-                self._clean_at = now + CLEAN_S
+                self._next_reclaim_at = now + RECLAIM_INTERVAL_S
                 log.warning("The space of etcd could not be freed: %s.", error)
             finally:
                 cleaning.cancel()
 
-    async def _probe(self) -> bool:
+    async def _probe_free_space(self) -> bool:
         """Find out by a small write whether etcd is out of space, and set ``is_full``.
 
         Returns True if etcd has space, and False if it is full. If the write fails for another
@@ -197,13 +197,13 @@ class Health:
         """
         # etcd's list of alarms would tell too, but only a user with etcd's root role may read it.
         try:
-            await self._etcd.transact([self._etcd.put("probe", b"1")])
+            await self._etcd.transact([self._etcd.put_op("probe", b"1")])
             self.is_full = False
         except EtcdError as error:
             self.is_full |= error.is_out_of_space
         return not self.is_full
 
-    async def _clean(self) -> None:
+    async def _reclaim_space(self) -> None:
         """Free space in a full etcd, so that it accepts writes again.
 
         This drops the old revisions of all etcd keys, shrinks etcd's database files, and clears
@@ -212,18 +212,18 @@ class Health:
         """
         etcd = self._etcd
         # From the key "\0" to the end "\0" is etcd's way to select all keys.
-        ranges = etcd.keys(""), {"key": "AA==", "range_end": "AA=="}
+        ranges = etcd.key_range(""), {"key": "AA==", "range_end": "AA=="}
         answer = await etcd.read(*[each | {"count_only": True} for each in ranges])
         ours, everyone = (each["response_range"].get("count") for each in answer["responses"])
         if ours != everyone:
             return
-        self._clean_at = clock.elapsed_s() + CLEAN_S
+        self._next_reclaim_at = clock.elapsed_s() + RECLAIM_INTERVAL_S
         log.warning("etcd is out of space. Compacting it; switch on its automatic compaction.")
         with suppress(EtcdError):  # it may be compacted already
-            request = {"revision": revision_of(answer), "physical": True}
-            await etcd.call("kv/compaction", request, timeout_s=DEFRAGMENT_LIMIT_S)
+            request = {"revision": get_revision(answer), "physical": True}
+            await etcd.call("kv/compaction", request, timeout_s=DEFRAGMENT_TIMEOUT_S)
         for url in etcd.urls:
-            await etcd.ask(url, "maintenance/defragment", {}, DEFRAGMENT_LIMIT_S)
+            await etcd.call_member(url, "maintenance/defragment", {}, DEFRAGMENT_TIMEOUT_S)
         for alarm in (await etcd.call("maintenance/alarm", {"action": "GET"})).get("alarms", ()):
             if alarm.get("alarm") == "NOSPACE":
                 await etcd.call("maintenance/alarm", {**alarm, "action": "DEACTIVATE"})

@@ -13,20 +13,20 @@ from palclient.errors import ConfigError
 
 CA_FILE = "etcd-ca.pem"
 DEFAULT_PORT = 2379
-ELECTION_MS = 500
+ELECTION_TIMEOUT_MS = 500
 """How long etcd's members wait for their silent leader before they elect another.
 
 It is half of etcd's default. When etcd's leader fails, there is thus a new one before the master's
 etcd lease of 3 s ends, and the master can go on.
 """
 
-ELECTION_LIMIT_MS = 5_000
+MAX_ELECTION_TIMEOUT_MS = 5_000
 
-Configuration = Mapping[str, str | int | Mapping[str, str | bool]]
+MemberConfig = Mapping[str, str | int | Mapping[str, str | bool]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class EtcdMember:
     """The address of one of a triad's three etcd processes.
 
     It serves etcd's clients on ``port``, and the other etcd members on ``port + 1``.
@@ -38,7 +38,7 @@ class Member:
     name: str
     host: str
     port: int
-    key: str = ""
+    public_key: str = ""
 
     @property
     def certificate_file(self) -> str:
@@ -54,7 +54,7 @@ class Member:
         return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
 
 
-def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
+def build_members(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[EtcdMember]:
     """Return the three etcd members for the hosts of the SERVER lines. Raises ConfigError.
 
     Members on the same host get different names and ports.
@@ -62,18 +62,18 @@ def members_of(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[Member]:
     if len(hosts) != 3:
         advice = "A single server needs no etcd. For a triad, ask the publisher for a license."
         raise ConfigError(f"The license has {len(hosts)} SERVER lines, not 3.", advice=advice)
-    members: list[Member] = []
+    members: list[EtcdMember] = []
     for host in [each.strip("[]").lower() for each in hosts]:
         if host == "this_host" or not re.fullmatch(r"[\w:][\w.:-]*", host, re.ASCII):
             advice = "On each SERVER line, write the name under which the others reach that host."
             raise ConfigError(f"etcd cannot use the host {host!r}.", advice=advice)
         before = sum(each.host == host for each in members)
         name = host.replace(":", "_") + (f"-{before + 1}" if before else "")
-        members.append(Member(name=name, host=host, port=port + 2 * before))
+        members.append(EtcdMember(name=name, host=host, port=port + 2 * before))
     return members
 
 
-def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Member]:
+def reconcile_members(known: Sequence[EtcdMember], named: Sequence[EtcdMember]) -> list[EtcdMember]:
     """Return the etcd members that a running server must use after it has reread a new license.
 
     ``known`` are the members in use so far, and ``named`` are the members of the new license. The
@@ -81,8 +81,8 @@ def follow_members(known: Sequence[Member], named: Sequence[Member]) -> list[Mem
     public key is the same, the old host name is kept. That machine's TLS certificate is valid only
     for the old name until it restarts.
     """
-    keys = [each.key for each in known]
-    return [known[keys.index(e.key)] if keys.count(e.key) == 1 else e for e in named]
+    keys = [each.public_key for each in known]
+    return [known[keys.index(e.public_key)] if keys.count(e.public_key) == 1 else e for e in named]
 
 
 def listen_address(host: str) -> str:
@@ -97,7 +97,7 @@ def listen_address(host: str) -> str:
         return "127.0.0.1" if host == "localhost" else "0.0.0.0"  # noqa: S104
 
 
-def election_ms(lease_s: int) -> int:
+def election_timeout_ms(lease_s: int) -> int:
     """Return etcd's election timeout in milliseconds, for etcd leases of ``lease_s`` seconds.
 
     The timeout is how long etcd's members wait for a silent leader before they elect another. It is
@@ -105,32 +105,32 @@ def election_ms(lease_s: int) -> int:
     """
     # A site that chooses a long etcd lease probably has a slow network. There the timeout must be
     # longer too, since etcd needs it to be ten round trips between its members.
-    return min(ELECTION_LIMIT_MS, ELECTION_MS * max(1, lease_s // 3))
+    return min(MAX_ELECTION_TIMEOUT_MS, ELECTION_TIMEOUT_MS * max(1, lease_s // 3))
 
 
-def new_leader_s(lease_s: int) -> float:
+def leader_change_delay_s(lease_s: int) -> float:
     """Return how many seconds longer a failover takes if etcd's leader fails with the master.
 
-    The result is three of etcd's election timeouts plus 0.5 s. The timeout is `election_ms` for an
+    The result is three of etcd's election timeouts plus 0.5 s. The timeout is `election_timeout_ms` for an
     etcd lease of ``lease_s`` seconds, but at least etcd's default of 1 s. For example, a
     ``lease_s`` of 3 gives 3 * 1 + 0.5 = 3.5 s.
     """
     # etcd needs up to two timeouts to elect a new leader, which then extends all etcd leases by one
     # more timeout. It takes another 0.5 s to remove an etcd lease that has ended.
-    return 3 * max(1.0, election_ms(lease_s) / 1000) + 0.5
+    return 3 * max(1.0, election_timeout_ms(lease_s) / 1000) + 0.5
 
 
-def configuration_of(
-    own: Member,
-    members: Sequence[Member],
+def build_member_config(
+    own: EtcdMember,
+    members: Sequence[EtcdMember],
     *,
     data_dir: Path,
     ca: Path,
     cert: Path,
     key: Path,
-    joins: bool,
-    timeout_ms: int = ELECTION_MS,
-) -> Configuration:
+    join: bool,
+    timeout_ms: int = ELECTION_TIMEOUT_MS,
+) -> MemberConfig:
     """Return the settings of the etcd member ``own``, named as in etcd's configuration file.
 
     With ``joins``, the member enters a running cluster instead of founding a new one.
@@ -150,7 +150,7 @@ def configuration_of(
         "listen-peer-urls": own.url(for_peers=True, host=listen),
         "initial-advertise-peer-urls": own.url(for_peers=True),
         "initial-cluster": ",".join(f"{each.name}={each.url(for_peers=True)}" for each in members),
-        "initial-cluster-state": "existing" if joins else "new",
+        "initial-cluster-state": "existing" if join else "new",
         "initial-cluster-token": "palserver",
         "heartbeat-interval": timeout_ms // 10,
         "election-timeout": timeout_ms,
@@ -166,12 +166,12 @@ def configuration_of(
     }
 
 
-def as_yaml(configuration: Configuration) -> list[str]:
+def format_yaml(configuration: MemberConfig) -> list[str]:
     """Return an etcd member's settings as the lines of a YAML file for ``etcd --config-file``."""
     lines = []
     for name, value in configuration.items():
         if isinstance(value, Mapping):
-            lines += [f"{name}:", *(f"  {line}" for line in as_yaml(value))]
+            lines += [f"{name}:", *(f"  {line}" for line in format_yaml(value))]
         else:
             lines.append(f"{name}: {json.dumps(value, ensure_ascii=False)}")
     return lines

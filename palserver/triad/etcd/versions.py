@@ -17,25 +17,25 @@ from pathlib import Path
 from typing import NamedTuple
 
 from palclient.errors import PalError
-from palserver.triad.etcd.member_config import Member
-from palserver.triad.etcd.tls_probe import ask_peer_port
+from palserver.triad.etcd.member_config import EtcdMember
+from palserver.triad.etcd.tls_probe import query_peer_port
 
-CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
-SOUND = (3, 5, 18)
+CORRUPTING_VERSIONS = ("3.5.0", "3.5.1", "3.5.2")
+MIN_RECOMMENDED_VERSION = (3, 5, 18)
 
-READS_ED25519 = (3, 4, 19)
+MIN_ED25519_VERSION = (3, 4, 19)
 """The first version of etcd whose official builds can read Ed25519 certificates.
 
 Earlier versions were built with Go 1.12, which does not know Ed25519.
 """
 
-PROGRAM_S = 30.0
+COMMAND_TIMEOUT_S = 30.0
 
 _find_version = re.compile(r"\d{1,4}\.\d{1,4}\.\d{1,4}").search
 _find_go_minor = re.compile(r"Go Version: go1\.(\d{1,4})").search
 
 
-class Running(NamedTuple):
+class ReportedVersions(NamedTuple):
     """The two version numbers that a running etcd member reports.
 
     ``member`` is the version of its etcd program. ``cluster`` is the version at which the whole
@@ -47,7 +47,7 @@ class Running(NamedTuple):
     cluster: str
 
 
-def version_in(text: object) -> str:
+def extract_version(text: object) -> str:
     """Return the first version number, such as ``3.5.18``, in ``text``; empty if it has none."""
     found = _find_version(str(text))
     return found[0] if found else ""
@@ -58,43 +58,47 @@ def warnings(versions: Mapping[str, str]) -> Iterator[str]:
 
     ``versions`` has the version of each member, by its URL.
     """
-    for version in sorted({*versions.values()}.intersection(CORRUPTING)):
-        yield f"etcd {version} can corrupt its data when it crashes. {_upgrade(version)}"
-    if len(minors := sorted(set(map(_minor, versions.values())))) > 1:
-        following = _following(minors[0])
+    for version in sorted({*versions.values()}.intersection(CORRUPTING_VERSIONS)):
+        yield f"etcd {version} can corrupt its data when it crashes. {_upgrade_advice(version)}"
+    if len(minors := sorted(set(map(_minor_version, versions.values())))) > 1:
+        following = _next_minor(minors[0])
         what = "run different versions" if minors[-1] == following else "cannot run together"
         yield (
-            f"The etcd members {what}: {_listed(versions)}. Bring all to the latest release of"
-            f" {_text(following)} before any goes further: etcd cannot skip a minor version."
+            f"The etcd members {what}: {_format_member_versions(versions)}. Bring all to the latest release of"
+            f" {_format_version(following)} before any goes further: etcd cannot skip a minor version."
         )
 
 
 def advice(versions: Collection[str]) -> Iterator[str]:
     """Yield a sentence for each of these etcd versions that works, but should be replaced."""
-    for version in sorted({*versions}.difference(CORRUPTING)):
-        if _numbers(version) < SOUND:
-            why = "can lose events" if _minor(version) == SOUND[:2] else "gets no more corrections"
-            yield f"etcd {version} works, but {why}. {_upgrade(version)}"
+    for version in sorted({*versions}.difference(CORRUPTING_VERSIONS)):
+        if _parse_version(version) < MIN_RECOMMENDED_VERSION:
+            why = (
+                "can lose events"
+                if _minor_version(version) == MIN_RECOMMENDED_VERSION[:2]
+                else "gets no more corrections"
+            )
+            yield f"etcd {version} works, but {why}. {_upgrade_advice(version)}"
 
 
-def check_fit(own: str, others: Mapping[str, Running]) -> None:
+def check_compatible(own: str, others: Mapping[str, ReportedVersions]) -> None:
     """Raise PalError if an etcd member of version ``own`` could not run beside the ``others``."""
     if not own or not others:
         return
-    minors = [_minor(own), *(_minor(each.member) for each in others.values())]
-    agreed = max(_minor(each.cluster) for each in others.values())
-    if _minor(own) < agreed:
-        why = f"their cluster takes no member older than {_text(agreed)}"
+    minors = [_minor_version(own), *(_minor_version(each.member) for each in others.values())]
+    agreed = max(_minor_version(each.cluster) for each in others.values())
+    if _minor_version(own) < agreed:
+        why = f"their cluster takes no member older than {_format_version(agreed)}"
         wanted = agreed
-    elif any(max(minors[0], each) > _following(min(minors[0], each)) for each in minors):
+    elif any(max(minors[0], each) > _next_minor(min(minors[0], each)) for each in minors):
         why = "etcd cannot skip a minor version"
-        wanted = _following(min(minors))
+        wanted = _next_minor(min(minors))
     else:
         return
-    running = _listed({host: each.member for host, each in others.items()})
+    running = _format_member_versions({host: each.member for host, each in others.items()})
     raise PalError(
         f"its program is etcd {own}, they run {running}, and {why}.",
-        advice=f"Install the latest release of etcd {_text(wanted)} on this machine.",
+        advice=f"Install the latest release of etcd {_format_version(wanted)} on this machine.",
     )
 
 
@@ -104,70 +108,78 @@ def explain_ed25519(description: str) -> str:
     ``description`` is the output of ``etcd --version``. An old etcd gets no warning if it was built
     with Go 1.13 or later, as by some Linux distributions, since Go provides the support.
     """
-    version = version_in(description.partition("\n")[0])
+    version = extract_version(description.partition("\n")[0])
     go = _find_go_minor(description)
-    if not version or _numbers(version) >= READS_ED25519 or (go and int(go[1]) >= 13):
+    if not version or _parse_version(version) >= MIN_ED25519_VERSION or (go and int(go[1]) >= 13):
         return ""
     return (
         f"etcd {version} cannot read Ed25519 certificates, which the servers derive from their"
-        f" keys. Install etcd {_text(READS_ED25519)} or later, best the latest release of 3.5."
+        f" keys. Install etcd {_format_version(MIN_ED25519_VERSION)} or later, best the latest release of 3.5."
     )
 
 
 def program_version(program: Path) -> str:
     """Run ``etcd --version``, and return the version number; empty if that fails. Blocks."""
-    return version_in(describe_program(program).partition("\n")[0])
+    return extract_version(read_version_output(program).partition("\n")[0])
 
 
-def describe_program(program: Path) -> str:
+def read_version_output(program: Path) -> str:
     """Return what ``etcd --version`` prints; empty if the program cannot be run. Blocks."""
     with suppress(OSError, subprocess.SubprocessError):
         command = [str(program), "--version"]
         done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROGRAM_S, check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
         )
         return done.stdout.decode(errors="replace")
     return ""
 
 
-async def ask_peers(members: Iterable[Member], tls: ssl.SSLContext) -> dict[str, Running]:
+async def query_peers(
+    members: Iterable[EtcdMember], tls: ssl.SSLContext
+) -> dict[str, ReportedVersions]:
     """Ask these etcd ``members`` for their versions, and return the answers by member name.
 
     A member that does not answer is left out. The request goes to the port that etcd members use
     among themselves, because the port for clients is silent until etcd has first had a quorum.
     """
-    found: dict[str, Running] = {}
+    found: dict[str, ReportedVersions] = {}
 
-    async def ask(member: Member) -> None:
-        answer = await ask_peer_port(member, "version", tls)
+    async def ask(member: EtcdMember) -> None:
+        answer = await query_peer_port(member, "version", tls)
         with suppress(LookupError, TypeError):
-            if version := version_in(answer["etcdserver"]):
-                found[member.name] = Running(version, version_in(answer["etcdcluster"]))
+            if version := extract_version(answer["etcdserver"]):
+                found[member.name] = ReportedVersions(
+                    version, extract_version(answer["etcdcluster"])
+                )
 
     await asyncio.gather(*map(ask, members))
     return found
 
 
-def _upgrade(version: str) -> str:
-    wanted = min(SOUND[:2], _following(_minor(version)))
-    return f"Upgrade it, one member at a time, to the latest release of {_text(wanted)}."
+def _upgrade_advice(version: str) -> str:
+    wanted = min(MIN_RECOMMENDED_VERSION[:2], _next_minor(_minor_version(version)))
+    return f"Upgrade it, one member at a time, to the latest release of {_format_version(wanted)}."
 
 
-def _listed(versions: Mapping[str, str]) -> str:
+def _format_member_versions(versions: Mapping[str, str]) -> str:
     return ", ".join(f"{version} at {member}" for member, version in sorted(versions.items()))
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     return tuple(map(int, version.split("."))) if version else ()
 
 
-def _minor(version: str) -> tuple[int, ...]:
-    return _numbers(version)[:2]
+def _minor_version(version: str) -> tuple[int, ...]:
+    return _parse_version(version)[:2]
 
 
-def _following(minor: tuple[int, ...]) -> tuple[int, ...]:
+def _next_minor(minor: tuple[int, ...]) -> tuple[int, ...]:
     return minor[0], minor[1] + 1
 
 
-def _text(minor: tuple[int, ...]) -> str:
+def _format_version(minor: tuple[int, ...]) -> str:
     return ".".join(map(str, minor))

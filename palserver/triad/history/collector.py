@@ -11,14 +11,14 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
-from palserver.history.clones import SINGLE, origin_of, repeated
-from palserver.history.file import NAME, HistoryFile, first_day, read_rows
-from palserver.history.usage_counter import Row
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.history.backup import HistoryCopies, list_copies, read_copy
+from palserver.history.clones import STANDALONE_PREFIX, offset_duplicates, read_origin
+from palserver.history.file import HISTORY_FILE, HistoryDatabase, read_first_day, read_rows
+from palserver.history.usage_counter import UsageRow
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.history.backup import HistoryBackup, list_backups, read_backup
 
 
-class SharedHistory:
+class HistoryCollector:
     """Collects one kind of usage history, by user or by host, from all servers of a triad.
 
     ``file`` is this server's own history, and ``name`` is its ``port@host``.
@@ -28,33 +28,35 @@ class SharedHistory:
             server was a single server before, a second object copies its history from that time.
     """
 
-    def __init__(self, etcd: Etcd, file: HistoryFile, name: str) -> None:
+    def __init__(self, etcd: EtcdClient, file: HistoryDatabase, name: str) -> None:
         self._etcd = etcd
         self._file = file
         self._name = name
-        self._past = HistoryFile(file.path.parent, SINGLE + file.path.name)
-        self.copies = [HistoryCopies(etcd, file, name)]
-        if origin := origin_of(self._past.path):
-            self.copies.append(HistoryCopies(etcd, self._past, origin))
+        self._standalone_snapshot = HistoryDatabase(
+            file.path.parent, STANDALONE_PREFIX + file.path.name
+        )
+        self.backups = [HistoryBackup(etcd, file, name)]
+        if origin := read_origin(self._standalone_snapshot.path):
+            self.backups.append(HistoryBackup(etcd, self._standalone_snapshot, origin))
 
     async def describe(self) -> dict[str, Any]:
-        """Return the unique ``id`` of this server's usage history file, and its ``first_day``.
+        """Return the unique ``id`` of this server's usage history file, and its ``read_first_day``.
 
-        ``first_day`` is the earliest day for which the file has usage. Both values are read from
+        ``read_first_day`` is the earliest day for which the file has usage. Both values are read from
         the file each time, since the administrator may have replaced it.
         """
-        for past in self.copies[1:]:
-            await past.copy()
+        for past in self.backups[1:]:
+            await past.sync()
         # Most sites record no hosts, and need no file for them.
-        if self._file.path.name != NAME and not self._file.path.exists():
+        if self._file.path.name != HISTORY_FILE and not self._file.path.exists():
             return {"id": "", "first_day": ""}
         self._file.create()
-        return {"id": self._file.id, "first_day": first_day(self._file.path)}
+        return {"id": self._file.id, "first_day": read_first_day(self._file.path)}
 
-    async def answer(self, since: str, until: str) -> dict[str, Any]:
+    async def read_local(self, since: str, until: str) -> dict[str, Any]:
         """Return this server's usage history, when another server runs ``palserver report``.
 
-        The result has the history file's ``id`` and ``first_day``, and its ``rows`` from the day
+        The result has the history file's ``id`` and ``read_first_day``, and its ``rows`` from the day
         ``since`` to the day ``until``. Raises ConfigError.
         """
         described = await self.describe()
@@ -62,9 +64,9 @@ class SharedHistory:
         rows = await asyncio.to_thread(read_rows, path.parent, since, until, path.name)
         return described | {"rows": rows}
 
-    async def complete(
+    async def collect_peer_rows(
         self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
-    ) -> tuple[list[Row], dict[str, str]]:
+    ) -> tuple[list[UsageRow], dict[str, str]]:
         """Collect the usage history of the other two servers for ``palserver report``.
 
         Args:
@@ -79,25 +81,29 @@ class SharedHistory:
             answered, they come from the copy of its history in etcd. The second tells which
             histories have a complete copy in etcd. It maps the id of each to its server's name.
         """
-        rows = [Row._make(row) for each in answers.values() for row in each.get("rows", ())]
+        rows = [UsageRow._make(row) for each in answers.values() for row in each.get("rows", ())]
         found = {each["id"]: name for name, each in answers.items()}
         counted = [(e["id"], max(since, e.get("first_day", oldest))) for e in answers.values()]
         path = self._file.path
-        copied = list[Row]()
+        copied = list[UsageRow]()
         try:
-            copies = await list_copies(self._etcd, path)
+            copies = await list_backups(self._etcd, path)
             for history, name in copies.items():
                 # A server that could not read its id may have answered with these very rows.
-                is_answered = path.name == NAME and name == found.get("")
+                is_answered = path.name == HISTORY_FILE and name == found.get("")
                 if history not in found and not is_answered:
-                    copied += await read_copy(self._etcd, path, history, max(since, oldest), until)
+                    copied += await read_backup(
+                        self._etcd, path, history, max(since, oldest), until
+                    )
                     counted.append((history, max(since, oldest)))
-            copied += await self._repeated_by_clones(counted, until)
+            copied += await self._offset_cloned_usage(counted, until)
         except EtcdError:
             return rows, {}
         return rows + copied, {history: name for history, name in copies.items() if name}
 
-    async def _repeated_by_clones(self, counted: list[tuple[str, str]], until: str) -> list[Row]:
+    async def _offset_cloned_usage(
+        self, counted: list[tuple[str, str]], until: str
+    ) -> list[UsageRow]:
         """Return rows with negative numbers that correct double counting in ``palserver report``.
 
         A site may grow to three servers by copying the single server's state folder to each
@@ -107,14 +113,16 @@ class SharedHistory:
         ``counted`` has a pair for each usage history in the report: the id of its file, and the
         first day that the report includes from that file. ``until`` is the report's last day.
         """
-        path = self._past.path
+        path = self._standalone_snapshot.path
         clones = defaultdict(list)
-        origins = await list_copies(self._etcd, path)
+        origins = await list_backups(self._etcd, path)
         for history, since in counted:
             if origin := origins.get(history):
                 clones[origin].append((history, since))
-        rows: list[Row] = []
+        rows: list[UsageRow] = []
         for same in clones.values():
             if len(same) > 1:
-                rows += repeated([await read_copy(self._etcd, path, *each, until) for each in same])
+                rows += offset_duplicates(
+                    [await read_backup(self._etcd, path, *each, until) for each in same]
+                )
         return rows

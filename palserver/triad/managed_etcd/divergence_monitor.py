@@ -22,10 +22,10 @@ from typing import NamedTuple
 from palserver import clock
 from palserver.model.alerts import Alert
 from palserver.state_dir.json_file import read_json, write_json
-from palserver.triad.etcd.client import Etcd, EtcdError, Json, revision_of
+from palserver.triad.etcd.client import EtcdClient, EtcdError, Json, get_revision
 from palserver.triad.etcd.gateway import MemberRequest
-from palserver.triad.etcd.member_config import Member
-from palserver.triad.etcd.tls_probe import ask_peer_port
+from palserver.triad.etcd.member_config import EtcdMember
+from palserver.triad.etcd.tls_probe import query_peer_port
 from palserver.triad.managed_etcd.divergence import (
     Checkpoint,
     MemberState,
@@ -96,7 +96,7 @@ class DivergenceMonitor:
             self._checkpoint_conflicts = set()
             self._hash_conflicts = set()
 
-    def alerts(self, own: Member) -> list[Alert]:
+    def alerts(self, own: EtcdMember) -> list[Alert]:
         """Return a warning if the members have diverged and need an administrator."""
         names = " and ".join(sorted(self._checkpoint_conflicts | self._hash_conflicts))
         if self.is_outdated:
@@ -111,13 +111,15 @@ class DivergenceMonitor:
             return []
         return [Alert(kind=ALERT_KIND, text=f"{_DIVERGED} {problem}")]
 
-    async def check_saved_state(self, etcd: Etcd, own: Member, peers: Sequence[Member]) -> None:
+    async def check_saved_state(
+        self, etcd: EtcdClient, own: EtcdMember, peers: Sequence[EtcdMember]
+    ) -> None:
         """Update `is_isolated` and `is_outdated` before the member starts."""
         async with self._lock:
             await self._compare_checkpoints(etcd, own, peers, await self._load())
 
     async def check(
-        self, etcd: Etcd, own: Member, peers: Sequence[Member], tls: ssl.SSLContext
+        self, etcd: EtcdClient, own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
     ) -> None:
         """Run all checks once, and write the next checkpoint."""
         async with self._lock:
@@ -140,7 +142,7 @@ class DivergenceMonitor:
             self._count_stall(own, positions)
         await self._compare_hashes(own, peers, tls)
 
-    def _count_stall(self, own: Member, positions: dict[str, RaftPosition]) -> None:
+    def _count_stall(self, own: EtcdMember, positions: dict[str, RaftPosition]) -> None:
         """Count the consecutive checks in which this follower and the other one made no progress.
 
         A single follower can stall for harmless reasons, such as a slow snapshot transfer.
@@ -153,8 +155,12 @@ class DivergenceMonitor:
         self._positions = positions
 
     async def _compare_checkpoints(
-        self, etcd: Etcd, own: Member, peers: Sequence[Member], state: MemberState | None
-    ) -> Mapping[Member, MemberState]:
+        self,
+        etcd: EtcdClient,
+        own: EtcdMember,
+        peers: Sequence[EtcdMember],
+        state: MemberState | None,
+    ) -> Mapping[EtcdMember, MemberState]:
         """Record which peers conflict with ``state``. Return the states of those that respond."""
         if state is None:
             self.is_isolated = False
@@ -180,7 +186,7 @@ class DivergenceMonitor:
         return states
 
     async def _compare_hashes(
-        self, own: Member, peers: Sequence[Member], tls: ssl.SSLContext
+        self, own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
     ) -> None:
         """Compare hashes: often after a start or a mismatch, and then less and less frequently."""
         now = clock.elapsed_s()
@@ -228,64 +234,68 @@ class DivergenceMonitor:
 
 
 async def _read_states(
-    etcd: Etcd, members: Sequence[Member], prefix: str
-) -> dict[Member, MemberState]:
+    etcd: EtcdClient, members: Sequence[EtcdMember], prefix: str
+) -> dict[EtcdMember, MemberState]:
     states = await asyncio.gather(*(_read_state(etcd, member, prefix) for member in members))
     return {member: state for member, state in zip(members, states, strict=True) if state}
 
 
-async def _read_state(etcd: Etcd, member: Member, prefix: str) -> MemberState | None:
+async def _read_state(etcd: EtcdClient, member: EtcdMember, prefix: str) -> MemberState | None:
     """Read a member's checkpoints, linearizably if it has a quorum. None if it does not respond."""
-    etcd = etcd.below(prefix)
-    keys = etcd.keys(CHECKPOINTS)
-    # `Etcd.ask` would add a header that makes a member without a leader refuse the request.
+    etcd = etcd.with_prefix(prefix)
+    keys = etcd.key_range(CHECKPOINTS)
+    # `EtcdClient.ask` would add a header that makes a member without a leader refuse the request.
     local_read = {**keys, "serializable": True}
     request = MemberRequest(member.url(), "kv/range", local_read, {}, REQUEST_TIMEOUT_S)
     with suppress(EtcdError, LookupError, ValueError):
         local = await etcd.gateway.post(request)
-        confirmed = await etcd.ask(member.url(), "kv/range", keys, REQUEST_TIMEOUT_S)
+        confirmed = await etcd.call_member(member.url(), "kv/range", keys, REQUEST_TIMEOUT_S)
         if isinstance(confirmed, EtcdError):
             return _parse_state(etcd, prefix, local, is_linearizable=False)
         return _parse_state(etcd, prefix, confirmed, is_linearizable=True)
     return None
 
 
-def _parse_state(etcd: Etcd, prefix: str, response: Json, *, is_linearizable: bool) -> MemberState:
+def _parse_state(
+    etcd: EtcdClient, prefix: str, response: Json, *, is_linearizable: bool
+) -> MemberState:
     checkpoints = {
-        key.removeprefix(CHECKPOINTS): Checkpoint(int(entry.value), entry.changed)
-        for key, entry in etcd.entries(response).items()
+        key.removeprefix(CHECKPOINTS): Checkpoint(int(entry.value), entry.mod_revision)
+        for key, entry in etcd.parse_entries(response).items()
     }
     return MemberState(
         prefix=prefix,
-        revision=revision_of(response),
+        revision=get_revision(response),
         checkpoints=checkpoints,
         is_linearizable=is_linearizable,
     )
 
 
-async def _write_checkpoint(etcd: Etcd, own: Member, state: MemberState) -> MemberState:
+async def _write_checkpoint(etcd: EtcdClient, own: EtcdMember, state: MemberState) -> MemberState:
     """Advance this server's checkpoint through its own member, and return the resulting state."""
-    etcd = etcd.below(state.prefix)
+    etcd = etcd.with_prefix(state.prefix)
     key = CHECKPOINTS + own.name
     previous = state.checkpoint_number(own.name)
     # Unlike a counter, the time keeps increasing after a revert or a rebuild.
     number = max(previous + 1, int(clock.wall_s()))
     transaction = {
         # The condition makes a delayed request harmless, and keeps a diverged member different.
-        "compare": [etcd.equals(key, b"%d" % previous if previous else None)],
-        "success": [etcd.put(key, b"%d" % number), etcd.get(CHECKPOINTS)],
+        "compare": [etcd.compare_value(key, b"%d" % previous if previous else None)],
+        "success": [etcd.put_op(key, b"%d" % number), etcd.get_op(CHECKPOINTS)],
     }
-    response = await etcd.ask(own.url(), "kv/txn", transaction, REQUEST_TIMEOUT_S)
+    response = await etcd.call_member(own.url(), "kv/txn", transaction, REQUEST_TIMEOUT_S)
     if isinstance(response, EtcdError) or not response.get("succeeded"):
         return state
     return _parse_state(etcd, state.prefix, response, is_linearizable=True)
 
 
-async def _read_positions(etcd: Etcd, members: Sequence[Member]) -> dict[str, RaftPosition]:
+async def _read_positions(
+    etcd: EtcdClient, members: Sequence[EtcdMember]
+) -> dict[str, RaftPosition]:
     """Return the Raft position of each member that follows a leader, by name."""
     positions = {}
     for member in members:
-        status = await etcd.ask(member.url(), "maintenance/status", {}, REQUEST_TIMEOUT_S)
+        status = await etcd.call_member(member.url(), "maintenance/status", {}, REQUEST_TIMEOUT_S)
         if isinstance(status, EtcdError):
             continue
         leader = status.get("leader")
@@ -296,8 +306,8 @@ async def _read_positions(etcd: Etcd, members: Sequence[Member]) -> dict[str, Ra
 
 
 async def _match_hashes(
-    own: Member, peers: Sequence[Member], tls: ssl.SSLContext
-) -> dict[Member, bool]:
+    own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
+) -> dict[EtcdMember, bool]:
     """Return whether each comparable peer has the same data at this member's revision.
 
     A peer that is behind cannot be compared here, but its own server does the comparison.
@@ -313,10 +323,10 @@ async def _match_hashes(
     }
 
 
-async def _read_hash(member: Member, revision: int, tls: ssl.SSLContext) -> DataHash | None:
+async def _read_hash(member: EtcdMember, revision: int, tls: ssl.SSLContext) -> DataHash | None:
     """Return a member's hash at ``revision`` (0 for its latest), or None if it is unavailable."""
     # A member that cannot replicate never opens its client port, but still serves its peer port.
-    response = await ask_peer_port(member, "members/hashkv", tls, {"revision": revision})
+    response = await query_peer_port(member, "members/hashkv", tls, {"revision": revision})
     with suppress(LookupError, TypeError):
-        return DataHash(response["hash"], response["compact_revision"], revision_of(response))
+        return DataHash(response["hash"], response["compact_revision"], get_revision(response))
     return None

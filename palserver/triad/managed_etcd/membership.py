@@ -9,21 +9,21 @@ from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
-from palserver.triad.etcd.client import Etcd, EtcdError, Json
-from palserver.triad.etcd.health import TWO_LOST
-from palserver.triad.etcd.member_config import Member
+from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
+from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE
+from palserver.triad.etcd.member_config import EtcdMember
 
-LIMIT_S = 30.0
+MEMBER_CHANGE_TIMEOUT_S = 30.0
 """How long a change of etcd's members is retried.
 
 etcd takes a new member only when the other members have been connected for 5 s.
 """
 
-RETRY_S = 0.5
+RETRY_INTERVAL_S = 0.5
 
 
 async def replace_lost_member(
-    etcd: Etcd, own: Member, members: Sequence[Member], say: Callable[[str], None]
+    etcd: EtcdClient, own: EtcdMember, members: Sequence[EtcdMember], report: Callable[[str], None]
 ) -> None:
     """When a machine is replaced, put its new etcd member ``own`` in place of the lost member.
 
@@ -33,19 +33,21 @@ async def replace_lost_member(
     """
     own_url = own.url(for_peers=True)
     staying = {each.url(for_peers=True) for each in members} - {own_url}
-    deadline = clock.elapsed_s() + LIMIT_S
+    deadline = clock.elapsed_s() + MEMBER_CHANGE_TIMEOUT_S
     while True:
         try:
-            third = _third((await etcd.call("cluster/member/list", {}))["members"], staying)
+            third = _find_member_to_replace(
+                (await etcd.call("cluster/member/list", {}))["members"], staying
+            )
             if third is None:
                 await etcd.call("cluster/member/add", {"peerURLs": [own_url]})
             elif third["peerURLs"] == [own_url] and not third.get("name"):
-                say(f"etcd waits for the new member {own.name}.")
+                report(f"etcd waits for the new member {own.name}.")
                 return
             else:
-                await _check_lost(etcd, third)
+                await _ensure_member_is_down(etcd, third)
                 await etcd.call("cluster/member/remove", {"ID": third["ID"]})
-                say(f"Removed the member {third['peerURLs'][0]}.")
+                report(f"Removed the member {third['peerURLs'][0]}.")
         except EtcdError as error:
             if clock.elapsed_s() > deadline:
                 raise PalError(
@@ -53,10 +55,10 @@ async def replace_lost_member(
                     advice="etcd must run on both other machines. If they are lost too, set up"
                     " a new etcd on all three, without --join.",
                 ) from error
-            await asyncio.sleep(RETRY_S)
+            await asyncio.sleep(RETRY_INTERVAL_S)
 
 
-def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]) -> str:
+def explain_orphaned_member(member: EtcdMember, listed: Any, members: Sequence[EtcdMember]) -> str:
     """Return a warning if the two other machines in ``member``'s etcd cluster were both replaced.
 
     Such a member is alone, so it has no quorum and cannot admit the new machines. The warning tells
@@ -70,12 +72,12 @@ def explain_lost_partners(member: Member, listed: Any, members: Sequence[Member]
         if sum(named.isdisjoint(each["peerURLs"]) for each in listed) >= 2:
             return (
                 f"The etcd member of {member.host} belongs to a cluster with two machines that the"
-                f" license does not name, and cannot vote with the new ones. {TWO_LOST}"
+                f" license does not name, and cannot vote with the new ones. {REBUILD_MANAGED_ADVICE}"
             )
     return ""
 
 
-def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
+def _find_member_to_replace(listed: Sequence[Json], staying: set[str]) -> Json | None:
     """Return the entry in etcd's list of members (``listed``) for the machine being replaced.
 
     ``staying`` has the URLs of the two etcd members that are not replaced. The result is the
@@ -93,13 +95,13 @@ def _third(listed: Sequence[Json], staying: set[str]) -> Json | None:
     return rest[0] if rest else None
 
 
-async def _check_lost(etcd: Etcd, member: Json) -> None:
+async def _ensure_member_is_down(etcd: EtcdClient, member: Json) -> None:
     """Make sure that an etcd ``member`` is down, before it is removed from the cluster.
 
     Raises ConfigError if the member answers a request, even with an error message.
     """
     for url in member.get("clientURLs", ()):
-        answer = await etcd.ask(url, "maintenance/status", {}, etcd.timeout_s)
+        answer = await etcd.call_member(url, "maintenance/status", {}, etcd.timeout_s)
         if not isinstance(answer, EtcdError) or answer.code:
             raise ConfigError(
                 f"The etcd member {url}, which would be removed, still runs.",

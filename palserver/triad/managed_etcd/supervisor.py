@@ -33,30 +33,30 @@ from palclient.errors import ConfigError, PalError, explain
 from palclient.platforms.files import make_private_directory, open_private
 from palclient.platforms.processes import start_dependent
 from palserver import clock
-from palserver.config.etcd_mode import MEMBER_FOLDER
-from palserver.config.files.loader import Files
+from palserver.config.etcd_mode import MANAGED_ETCD_DIR
+from palserver.config.files.loader import LoadedFiles
 from palserver.config.settings import Settings
 from palserver.install.program import find_etcd
 from palserver.model.addresses import is_loopback
-from palserver.model.alerts import Alert, some_of
+from palserver.model.alerts import Alert, abbreviate_names
 from palserver.triad import configuration
 from palserver.triad.etcd import versions
-from palserver.triad.etcd.client import Etcd, EtcdError, Json
-from palserver.triad.etcd.gateway import end_task
-from palserver.triad.etcd.health import TWO_LOST
+from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
+from palserver.triad.etcd.gateway import cancel_and_wait
+from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE
 from palserver.triad.etcd.member_config import (
-    Member,
-    configuration_of,
-    election_ms,
-    follow_members,
+    EtcdMember,
+    build_member_config,
+    election_timeout_ms,
     listen_address,
+    reconcile_members,
 )
-from palserver.triad.etcd.tls_probe import ask_peer_port, explain_distrust, shake_hands
+from palserver.triad.etcd.tls_probe import explain_trust_failure, probe_tls, query_peer_port
 from palserver.triad.managed_etcd.divergence_monitor import CHECK_INTERVAL_S, DivergenceMonitor
-from palserver.triad.managed_etcd.membership import explain_lost_partners, replace_lost_member
+from palserver.triad.managed_etcd.membership import explain_orphaned_member, replace_lost_member
 
-ASK_S = 3.0
-POLL_S = 0.25
+REQUEST_TIMEOUT_S = 3.0
+POLL_INTERVAL_S = 0.25
 WRONG_CLUSTER_CHECKS = 3
 """How many checks in a row must show that a new etcd member has begun a cluster by mistake.
 
@@ -64,47 +64,49 @@ That happens when it starts without data while the other two members cannot be r
 they already have a cluster. Its data is then deleted, and it joins their cluster.
 """
 
-STOP_S = 3.0
+STOP_TIMEOUT_S = 3.0
 """How long a stopping etcd gets to pass on its leadership. Killing it then loses no data."""
 
-SETTLED_S = 10.0
+STABLE_AFTER_S = 10.0
 """How long the etcd process must run before the warnings about its earlier failures end.
 
 It is also the longest pause between two attempts to start the process.
 """
 
-HANDSHAKE_S = 5.0
+TLS_PROBE_INTERVAL_S = 5.0
 """The pause between two tests of whether the other etcd members accept this one's certificate."""
 
-LOG_LIMIT_BYTES = 10 << 20
-TAIL_BYTES = 1 << 16
+MAX_LOG_BYTES = 10 << 20
+LOG_TAIL_BYTES = 1 << 16
 
 # The shell becomes etcd. Its child ends the process group when the pipe from the server closes,
 # which it also does when the server is killed. On Windows a job object does that.
-_END_WITH_SERVER = 'exec 3<&0; (read _ <&3; kill -s KILL 0) & exec "$@" </dev/null 3<&-'
+_EXIT_WITH_PARENT_SCRIPT = 'exec 3<&0; (read _ <&3; kill -s KILL 0) & exec "$@" </dev/null 3<&-'
 
 # etcd would take them for its own: systemd's socket, its settings, a proxy for its peers.
-_is_withheld = re.compile(
+_is_excluded_variable = re.compile(
     r"NOTIFY_SOCKET|ETCD_(?!UNSUPPORTED_ARCH).*|HTTPS?_PROXY", re.IGNORECASE
 ).fullmatch
 # How etcd ends if its data is older than what the cluster knows of the member.
 _find_outdated = re.compile(r"tocommit\(\d+\) is out of range|permanently removed").search
 _find_fatal = re.compile(r'"level":"(?:fatal|panic)"|^panic:').search
 # How etcd refuses a peer whose address is not one that the peer's certificate stands for.
-_find_refused = re.compile(
+_find_rejected_addresses = re.compile(
     r'"remote-addr":"\[?([\w.:%]+?)\]?:\d+".*(?:match any of DNSNames|certificate is valid for)'
 ).findall
 
-_OUTDATED = (
+_OUTDATED_DATA_ADVICE = (
     "Its data is outdated. If another machine has its place, and it is to take that back, delete"
-    f" the folder etcd in its state folder. {TWO_LOST}"
+    f" the folder etcd in its state folder. {REBUILD_MANAGED_ADVICE}"
 )
-_NO_DATA = f"It has no data, and can join only while both other members run. {TWO_LOST}"
+_NO_DATA_ADVICE = (
+    f"It has no data, and can join only while both other members run. {REBUILD_MANAGED_ADVICE}"
+)
 
 log = logging.getLogger("palserver")
 
 
-class OwnMember:
+class EtcdSupervisor:
     """Runs this machine's etcd member as a child process, with its files in the state folder.
 
     It keeps the list ``alerts`` filled with warnings about the process. The constructor raises
@@ -117,67 +119,67 @@ class OwnMember:
         divergence: Compares this member's data with that of the other two.
     """
 
-    def __init__(self, settings: Settings, files: Files, alerts: list[Alert]) -> None:
+    def __init__(self, settings: Settings, files: LoadedFiles, alerts: list[Alert]) -> None:
         self._settings = settings
         self._files = files
         self._alerts = alerts
         self._program = find_etcd(settings.etcd_program)
-        self._faults: list[Alert] = []
-        self._distrust: list[Alert] = []
-        self._own, self.members = configuration.find_members(settings, files)
-        self._credentials = configuration.derive_credentials(files, self._own)
-        self.trusted = {*files.etcd_keys}
-        self._folder = settings.state_dir / MEMBER_FOLDER
+        self._process_alerts: list[Alert] = []
+        self._peer_alerts: list[Alert] = []
+        self._local, self.members = configuration.find_etcd_members(settings, files)
+        self._credentials = configuration.derive_credentials(files, self._local)
+        self.trusted_keys = {*files.etcd_keys}
+        self._etcd_dir = settings.state_dir / MANAGED_ETCD_DIR
         # Under another name the machine is a new member.
-        self._data = self._folder / f"{self._own.name}-{self._own.port}"
+        self._data_dir = self._etcd_dir / f"{self._local.name}-{self._local.port}"
         # This file exists from the member's start as a founder until it has been part of a quorum.
-        self._founding_file = self._data.with_name(f"{self._data.name}.new")
-        self._log = settings.state_dir / "etcd.log"
+        self._bootstrap_marker = self._data_dir.with_name(f"{self._data_dir.name}.new")
+        self._log_path = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
         self._is_outdated = False
         self._has_wrong_cluster = False
-        self.divergence = DivergenceMonitor(self._data)
-        for port in (self._own.port, self._own.port + 1):
-            _check_free(listen_address(self._own.host), port)
+        self.divergence = DivergenceMonitor(self._data_dir)
+        for port in (self._local.port, self._local.port + 1):
+            _check_port_free(listen_address(self._local.host), port)
 
     @property
     def urls(self) -> list[str]:
         """The URLs at which the three members serve clients, beginning with this machine's."""
-        return [self._own.url(), *self._others]
+        return [self._local.url(), *self._peer_urls]
 
     @property
-    def _peers(self) -> list[Member]:
-        return [each for each in self.members if each != self._own]
+    def _peers(self) -> list[EtcdMember]:
+        return [each for each in self.members if each != self._local]
 
     @property
-    def _others(self) -> list[str]:
+    def _peer_urls(self) -> list[str]:
         return [each.url() for each in self._peers]
 
-    def admit(self, files: Files) -> None:
+    def update_trusted_keys(self, files: LoadedFiles) -> None:
         """Make this machine's etcd member trust the servers of a newly read license, and no others.
 
         ``files`` has that license, whose SERVER lines give the public keys to trust. A background
         task then restarts the etcd process, since etcd reads its certificates only at its start.
         """
-        own, named = configuration.find_members(self._settings, files)
-        self._own = replace(self._own, key=own.key)
-        members = follow_members(self.members, named)
-        members[named.index(own)] = self._own
+        own, named = configuration.find_etcd_members(self._settings, files)
+        self._local = replace(self._local, public_key=own.public_key)
+        members = reconcile_members(self.members, named)
+        members[named.index(own)] = self._local
         self.members = members
-        self._credentials = configuration.derive_credentials(files, self._own)
+        self._credentials = configuration.derive_credentials(files, self._local)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Keep etcd running during a ``with`` block, and restart it whenever it ends."""
-        keeper = asyncio.create_task(self._keep_running())
+        keeper = asyncio.create_task(self._supervise())
         tester = asyncio.create_task(self._watch_trust())
         monitor = asyncio.create_task(self._watch_divergence())
         try:
             yield
         finally:
-            await end_task(monitor)
-            await end_task(tester)
-            await end_task(keeper)
+            await cancel_and_wait(monitor)
+            await cancel_and_wait(tester)
+            await cancel_and_wait(keeper)
             await self._stop()
 
     async def _watch_trust(self) -> None:
@@ -187,38 +189,40 @@ class OwnMember:
         clusters.
         """
         while tls := self._files.etcd_tls:
-            own, peers = self._own, self._peers
-            outcomes = await asyncio.gather(*(shake_hands(each, tls.current) for each in peers))
-            texts = [explain_distrust(own, *each) for each in zip(peers, outcomes, strict=True)]
-            texts += await self._find_lost_partners(tls)
-            self._distrust = [Alert(kind="etcd", text=text) for text in texts if text]
-            self._warn(self._faults)
-            await asyncio.sleep(HANDSHAKE_S)
+            own, peers = self._local, self._peers
+            outcomes = await asyncio.gather(*(probe_tls(each, tls.current) for each in peers))
+            texts = [
+                explain_trust_failure(own, *each) for each in zip(peers, outcomes, strict=True)
+            ]
+            texts += await self._find_orphaned_members(tls)
+            self._peer_alerts = [Alert(kind="etcd", text=text) for text in texts if text]
+            self._publish_alerts(self._process_alerts)
+            await asyncio.sleep(TLS_PROBE_INTERVAL_S)
 
     async def _watch_divergence(self) -> None:
         """Compare the members' data every few seconds, and keep the warning about it current."""
         while tls := self._files.etcd_tls:
             await asyncio.sleep(CHECK_INTERVAL_S)
             async with self._connect() as etcd:
-                await self.divergence.check(etcd, self._own, self._peers, tls.current)
-            self._warn(self._faults)
+                await self.divergence.check(etcd, self._local, self._peers, tls.current)
+            self._publish_alerts(self._process_alerts)
 
     async def _wait_while_isolated(self) -> None:
         """Delay the start while this member conflicts with both others, unless it is outdated."""
         while self.divergence.is_isolated and not self.divergence.is_outdated:
-            self._warn([])
-            await asyncio.sleep(POLL_S)
+            self._publish_alerts([])
+            await asyncio.sleep(POLL_INTERVAL_S)
         self._is_outdated |= self.divergence.is_outdated
 
     @asynccontextmanager
-    async def _connect(self) -> AsyncIterator[Etcd]:
-        etcd = Etcd(self.urls, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
+    async def _connect(self) -> AsyncIterator[EtcdClient]:
+        etcd = EtcdClient(self.urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls)
         try:
             yield etcd
         finally:
             await etcd.close()
 
-    async def _find_lost_partners(self, tls: ssl.SSLContext) -> list[str]:
+    async def _find_orphaned_members(self, tls: ssl.SSLContext) -> list[str]:
         """Check for each etcd member whether both other machines of its cluster were replaced.
 
         Such a member is alone in its old cluster, and can never reach a quorum again. The result
@@ -227,24 +231,26 @@ class OwnMember:
         """
         members = self.members
         async with self._connect() as etcd:
-            if await _list_members(etcd, self._own.url()):
+            if await _list_members(etcd, self._local.url()):
                 return []
-        lists = await asyncio.gather(*(ask_peer_port(each, "members", tls) for each in members))
-        return [explain_lost_partners(*each, members) for each in zip(members, lists, strict=True)]
+        lists = await asyncio.gather(*(query_peer_port(each, "members", tls) for each in members))
+        return [
+            explain_orphaned_member(*each, members) for each in zip(members, lists, strict=True)
+        ]
 
-    def _warn(self, faults: list[Alert]) -> None:
-        self._faults = faults
-        self._alerts[:] = [*self.divergence.alerts(self._own), *self._distrust, *faults]
+    def _publish_alerts(self, faults: list[Alert]) -> None:
+        self._process_alerts = faults
+        self._alerts[:] = [*self.divergence.alerts(self._local), *self._peer_alerts, *faults]
 
-    async def _keep_running(self) -> None:
+    async def _supervise(self) -> None:
         """Run this machine's etcd process, and restart it whenever it ends, until cancelled.
 
         Each failure causes a warning that says why the process ended. While the process keeps
         failing, the pause before the restart doubles, up to 10 s.
         """
         async with self._connect() as etcd:
-            await self.divergence.check_saved_state(etcd, self._own, self._peers)
-        pause_s = POLL_S
+            await self.divergence.check_saved_state(etcd, self._local, self._peers)
+        pause_s = POLL_INTERVAL_S
         while True:
             began = clock.elapsed_s()
             try:
@@ -255,11 +261,11 @@ class OwnMember:
                 cause = f"cannot be started: {explain(error)}."
             if not cause:
                 continue
-            text = f"The etcd member of {self._own.host} {cause.strip()} It is started again."
+            text = f"The etcd member of {self._local.host} {cause.strip()} It is started again."
             # Every client can read the status, so it has no paths.
-            self._warn([Alert(kind="etcd", text=re.sub(r"(?<=\s)/\S*/", "", text))])
-            has_settled = clock.elapsed_s() - began > SETTLED_S
-            pause_s = POLL_S if has_settled else min(SETTLED_S, 2 * pause_s)
+            self._publish_alerts([Alert(kind="etcd", text=re.sub(r"(?<=\s)/\S*/", "", text))])
+            has_settled = clock.elapsed_s() - began > STABLE_AFTER_S
+            pause_s = POLL_INTERVAL_S if has_settled else min(STABLE_AFTER_S, 2 * pause_s)
             await asyncio.sleep(pause_s)
 
     async def _run_once(self) -> str:
@@ -270,16 +276,18 @@ class OwnMember:
         """
         await self._wait_while_isolated()
         await self._check_version()
-        command = self._configure(joins=await self._prepare_join())
+        command = self._configure(join=await self._prepare_join())
         if self.divergence.is_outdated:
-            return f"cannot join the others. {_OUTDATED}"
+            return f"cannot join the others. {_OUTDATED_DATA_ADVICE}"
         credentials = self._credentials
-        self.trusted = {each.key for each in self.members if each.key}
+        self.trusted_keys = {each.public_key for each in self.members if each.public_key}
         process, offset = self._start(command)
-        log.info("Started %s as process %d. Its log: %s", self._program, process.pid, self._log)
-        look_at = clock.elapsed_s() + SETTLED_S
+        log.info(
+            "Started %s as process %d. Its log: %s", self._program, process.pid, self._log_path
+        )
+        look_at = clock.elapsed_s() + STABLE_AFTER_S
         looked_to = offset
-        checking = asyncio.create_task(self._check_founding())
+        checking = asyncio.create_task(self._verify_bootstrap())
         try:
             while (
                 process.poll() is None
@@ -287,18 +295,20 @@ class OwnMember:
                 and not self.divergence.is_isolated
                 and credentials is self._credentials
             ):
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 if clock.elapsed_s() > look_at:
-                    look_at = clock.elapsed_s() + SETTLED_S
-                    self._warn(_refusal_alerts(self._own.host, self._read_log(looked_to)))
+                    look_at = clock.elapsed_s() + STABLE_AFTER_S
+                    self._publish_alerts(
+                        _rejected_peer_alerts(self._local.host, self._read_log(looked_to))
+                    )
                     with suppress(OSError):
-                        looked_to = self._log.stat().st_size
-                        if looked_to > LOG_LIMIT_BYTES:
+                        looked_to = self._log_path.stat().st_size
+                        if looked_to > MAX_LOG_BYTES:
                             await asyncio.to_thread(self._rotate_log)
                             offset = 0
                             looked_to = 0
         finally:
-            await end_task(checking)
+            await cancel_and_wait(checking)
         if credentials is not self._credentials:
             log.info("Restarting the etcd member for the new keys of the SERVER lines.")
             process.kill()  # the other member restarts too, so nobody could take its leadership
@@ -311,50 +321,53 @@ class OwnMember:
             return "had begun a new cluster, but the others already have one."
         said = self._read_log(offset)
         self._is_outdated = bool(_find_outdated(said))
-        cause = _find_cause(said)
+        cause = _explain_exit(said)
         if credentials:
-            description = await asyncio.to_thread(versions.describe_program, self._program)
+            description = await asyncio.to_thread(versions.read_version_output, self._program)
             cause = f"{cause} {versions.explain_ed25519(description)}"
         return f"has ended with status {process.returncode}. {cause}"
 
     async def _check_version(self) -> None:
         """Raise PalError if this machine's etcd is too old or too new for the other members."""
         tls = self._files.etcd_tls
-        if tls and (running := await versions.ask_peers(self._peers, tls)):
+        if tls and (running := await versions.query_peers(self._peers, tls)):
             own = await asyncio.to_thread(versions.program_version, self._program)
-            versions.check_fit(own, running)
+            versions.check_compatible(own, running)
 
-    async def _check_founding(self) -> None:
+    async def _verify_bootstrap(self) -> None:
         """Notice if this machine's etcd member has begun a new cluster by mistake.
 
         It begins a new cluster when it has no data and the other two members do not answer. If they
         turn out to have a cluster without it, it would never reach a quorum. This method then sets
         ``_has_wrong_cluster``, so that the process is stopped and joins their cluster instead.
         """
-        if not self._founding_file.exists():
+        if not self._bootstrap_marker.exists():
             return
-        etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
+        etcd = EtcdClient(
+            self._peer_urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls
+        )
         failed_checks = 0
         try:
             while failed_checks < WRONG_CLUSTER_CHECKS:
                 await asyncio.sleep(1)
-                urls = (self._own.url(), *self._others)
+                urls = (self._local.url(), *self._peer_urls)
                 # A member answers only when it has been part of a quorum.
                 own, *others = await asyncio.gather(*(_list_members(etcd, url) for url in urls))
                 if own:
-                    self._founding_file.unlink(missing_ok=True)
+                    self._bootstrap_marker.unlink(missing_ok=True)
                     return
                 is_left_out = all(
-                    each and not _is_founder(self._own_entry(each)) for each in others
+                    each and not _is_awaiting_bootstrap(self._find_local_entry(each))
+                    for each in others
                 )
                 failed_checks = failed_checks + 1 if is_left_out else 0
             self._has_wrong_cluster = True
         finally:
             await etcd.close()
 
-    def _own_entry(self, listed: list[Json]) -> Json:
+    def _find_local_entry(self, listed: list[Json]) -> Json:
         """Return this machine's entry in etcd's list of members; empty if it has none."""
-        own_urls = [self._own.url(for_peers=True)]
+        own_urls = [self._local.url(for_peers=True)]
         return next((each for each in listed if each["peerURLs"] == own_urls), {})
 
     async def _prepare_join(self) -> bool:
@@ -364,70 +377,74 @@ class OwnMember:
         after this machine has replaced a lost one. The lost member is then replaced by this one in
         etcd's list of members, and any outdated data here is deleted.
         """
-        has_data = any(self._data.glob("member/wal/*.wal")) and not self._has_wrong_cluster
+        has_data = any(self._data_dir.glob("member/wal/*.wal")) and not self._has_wrong_cluster
         self._has_wrong_cluster = False
         if has_data and not self._is_outdated:
             return False
-        etcd = Etcd(self._others, "", timeout_s=ASK_S, tls=self._files.etcd_tls)
+        etcd = EtcdClient(
+            self._peer_urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls
+        )
         try:
-            lists = await asyncio.gather(*(_list_members(etcd, url) for url in self._others))
-            place = self._own_entry(listed := max(lists, key=len))
+            lists = await asyncio.gather(*(_list_members(etcd, url) for url in self._peer_urls))
+            place = self._find_local_entry(listed := max(lists, key=len))
             # It does not join if nobody answers, or if the others still wait for it as a founder.
             # Nor does it if it has data but no entry: another machine has replaced it, and must not
             # be pushed out.
-            if not listed or _is_founder(place) or (has_data and not place):
+            if not listed or _is_awaiting_bootstrap(place) or (has_data and not place):
                 if not has_data:
-                    make_private_directory(self._folder)
-                    self._founding_file.touch()
+                    make_private_directory(self._etcd_dir)
+                    self._bootstrap_marker.touch()
                 return False
-            await replace_lost_member(etcd, self._own, self.members, log.info)
+            await replace_lost_member(etcd, self._local, self.members, log.info)
         except ConfigError:
             raise
         except PalError as error:
-            raise PalError(error.message, advice=TWO_LOST) from error
+            raise PalError(error.message, advice=REBUILD_MANAGED_ADVICE) from error
         finally:
             await etcd.close()
-        shutil.rmtree(self._data, ignore_errors=True)
+        shutil.rmtree(self._data_dir, ignore_errors=True)
         await self.divergence.reset()
-        self._founding_file.unlink(missing_ok=True)
+        self._bootstrap_marker.unlink(missing_ok=True)
         return True
 
-    def _configure(self, *, joins: bool) -> list[str]:
+    def _configure(self, *, join: bool) -> list[str]:
         """Write etcd's configuration file and certificates; return the command that starts etcd.
 
         With ``joins``, the etcd member enters a running cluster instead of founding a new one.
         """
-        make_private_directory(self._folder)
+        make_private_directory(self._etcd_dir)
         if self._credentials:
-            ca = _write_changed(self._folder / "anchors.pem", self._credentials.anchors)
-            cert = _write_changed(self._folder / "member.pem", self._credentials.identity)
+            ca = _write_if_changed(self._etcd_dir / "anchors.pem", self._credentials.trust_anchors)
+            cert = _write_if_changed(self._etcd_dir / "member.pem", self._credentials.identity_pem)
             key = cert
         else:
-            ca, cert, key = configuration.member_certificates(self._settings, self._files)
-        settings = configuration_of(
-            self._own,
+            ca, cert, key = configuration.find_member_tls_files(self._settings, self._files)
+        settings = build_member_config(
+            self._local,
             self.members,
-            data_dir=self._data,
+            data_dir=self._data_dir,
             ca=ca,
             cert=cert,
             key=key,
-            joins=joins,
-            timeout_ms=election_ms(configuration.lease_s(self._files.license)),
+            join=join,
+            timeout_ms=election_timeout_ms(configuration.etcd_lease_ttl_s(self._files.license)),
         )
         # JSON is YAML.
         text = json.dumps({**settings, "logger": "zap"}, indent=2, ensure_ascii=False).encode()
-        file = _write_changed(self._folder / "etcd.yaml", text)
+        file = _write_if_changed(self._etcd_dir / "etcd.yaml", text)
         command = [str(self._program), "--config-file", str(file)]
         return (
             command
             if sys.platform == "win32"
-            else ["/bin/sh", "-c", _END_WITH_SERVER, "sh", *command]
+            else ["/bin/sh", "-c", _EXIT_WITH_PARENT_SCRIPT, "sh", *command]
         )
 
     def _start(self, command: list[str]) -> tuple[subprocess.Popen[bytes], int]:
         """Start etcd. Return its process, and the offset in etcd.log at which its output begins."""
-        environment = {name: value for name, value in os.environ.items() if not _is_withheld(name)}
-        with open(self._log, "ab", opener=open_private) as output:
+        environment = {
+            name: value for name, value in os.environ.items() if not _is_excluded_variable(name)
+        }
+        with open(self._log_path, "ab", opener=open_private) as output:
             offset = output.tell()
             self._process = start_dependent(
                 command, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=output
@@ -439,24 +456,24 @@ class OwnMember:
             return
         process.terminate()
         with suppress(subprocess.TimeoutExpired):
-            await asyncio.to_thread(process.wait, STOP_S)
+            await asyncio.to_thread(process.wait, STOP_TIMEOUT_S)
         process.kill()
         with process:  # closes the pipe, and waits
             self._process = None
 
     def _rotate_log(self) -> None:
         # etcd keeps the file open, and appends to it.
-        shutil.copy(self._log, self._log.with_suffix(".log.1"))
-        os.truncate(self._log, 0)
+        shutil.copy(self._log_path, self._log_path.with_suffix(".log.1"))
+        os.truncate(self._log_path, 0)
 
     def _read_log(self, offset: int) -> str:
-        with suppress(OSError), open(self._log, "rb") as file:
-            file.seek(max(offset, file.seek(0, os.SEEK_END) - TAIL_BYTES))
+        with suppress(OSError), open(self._log_path, "rb") as file:
+            file.seek(max(offset, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
             return file.read().decode(errors="replace")
         return ""
 
 
-def _write_changed(path: Path, content: bytes) -> Path:
+def _write_if_changed(path: Path, content: bytes) -> Path:
     """Write a file that only its owner may read, unless it already has this content.
 
     An unchanged file is not written again, so that etcd can be restarted even on a full disk.
@@ -467,13 +484,13 @@ def _write_changed(path: Path, content: bytes) -> Path:
     return path
 
 
-async def _list_members(etcd: Etcd, url: str) -> list[Json]:
+async def _list_members(etcd: EtcdClient, url: str) -> list[Json]:
     """Return etcd's list of members from the member at ``url``; empty if that has no quorum."""
-    answer = await etcd.ask(url, "cluster/member/list", {}, ASK_S)
+    answer = await etcd.call_member(url, "cluster/member/list", {}, REQUEST_TIMEOUT_S)
     return [] if isinstance(answer, EtcdError) else list(answer.get("members", ()))
 
 
-def _is_founder(member: Json) -> bool:
+def _is_awaiting_bootstrap(member: Json) -> bool:
     """Whether an entry in etcd's member list is an original member that has never started.
 
     An original member is one that was listed when the cluster was created, and not added later.
@@ -481,7 +498,7 @@ def _is_founder(member: Json) -> bool:
     return bool(member.get("name") and not member.get("clientURLs"))
 
 
-def _refusal_alerts(host: str, said: str) -> list[Alert]:
+def _rejected_peer_alerts(host: str, said: str) -> list[Alert]:
     """Return a warning if the etcd member on ``host`` has refused another member's IP address.
 
     etcd refuses a member that connects from an address which does not match the host in that
@@ -489,26 +506,28 @@ def _refusal_alerts(host: str, said: str) -> list[Alert]:
     is empty if there are none.
     """
     # Where a machine's own name is a loopback address, a member refuses itself. That is no fault.
-    addresses = sorted(each for each in set(_find_refused(said)) if not is_loopback(each))
+    addresses = sorted(
+        each for each in set(_find_rejected_addresses(said)) if not is_loopback(each)
+    )
     if not addresses:
         return []
     text = (
-        f"The etcd member of {host} refuses a member that connects from {some_of(addresses)}: that"
+        f"The etcd member of {host} refuses a member that connects from {abbreviate_names(addresses)}: that"
         " is not the address of its SERVER host. Let the host's name resolve to that address too,"
         " or give that machine a route to the others with the SERVER host's address as its source."
     )
     return [Alert(kind="etcd", text=text)]
 
 
-def _find_cause(said: str) -> str:
+def _explain_exit(said: str) -> str:
     """Return why etcd has ended, for the administrator. ``said`` is the end of etcd's log.
 
     Known causes come with their remedy. Other fatal errors are given in etcd's own words.
     """
     if _find_outdated(said):
-        return _OUTDATED
+        return _OUTDATED_DATA_ADVICE
     if "has already been bootstrapped" in said:
-        return _NO_DATA
+        return _NO_DATA_ADVICE
     for line in filter(_find_fatal, said.splitlines()):
         with suppress(ValueError, KeyError):
             entry = json.loads(line)
@@ -516,7 +535,7 @@ def _find_cause(said: str) -> str:
     return "See etcd.log in its state folder."
 
 
-def _check_free(address: str, port: int) -> None:
+def _check_port_free(address: str, port: int) -> None:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         socket.create_server((address, port), family=family).close()

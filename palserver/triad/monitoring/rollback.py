@@ -17,19 +17,19 @@ from collections.abc import Iterator
 from palserver import clock
 from palserver.model.requests import ClientCall, Renew
 from palserver.model.timing import LONG_AGO
-from palserver.triad.monitoring.alerts import SHOWN_S
-from palserver.triad.replication.lineage import Lineage
+from palserver.triad.monitoring.alerts import ALERT_RETENTION_S
+from palserver.triad.replication.lineage import SeatTableLineage
 
-REPEATS = 8
+RETRY_THRESHOLD = 8
 WINDOW_S = 15.0
-"""A program that sends one renewal `REPEATS` times within this time is refusing the master.
+"""A program that sends one renewal `RETRY_THRESHOLD` times within this time is refusing the master.
 
 If it accepted the master's answer, it would not send that renewal again.
 """
 
-COUNTED_LIMIT = 20_000
+MAX_TRACKED_CHECKOUTS = 20_000
 
-_TEXT = (
+_ROLLBACK_WARNING = (
     "Running programs refuse the master as outdated, or did so in the last day. That happens after"
     " all three machines were reset to snapshots. Clients from 0.7.0 on recover automatically,"
     " except behind a load balancer. For the others, stop all three servers, delete the folder etcd"
@@ -37,7 +37,7 @@ _TEXT = (
 )
 
 
-class SnapshotResetDetector:
+class SnapshotRollbackDetector:
     """Notices from clients' requests that all three servers were rolled back to an earlier state.
 
     When the three virtual machines are reset to snapshots of their disks, the triad goes on with an
@@ -48,13 +48,15 @@ class SnapshotResetDetector:
     nothing while the triad has another cluster id than that copy.
     """
 
-    def __init__(self, copied: Lineage) -> None:
-        self._cluster = copied.meta.cluster
-        self._searches = Counter[str]()
-        self._counted_since = LONG_AGO
-        self._seen_at = LONG_AGO
+    def __init__(self, local_lineage: SeatTableLineage) -> None:
+        self._startup_cluster_id = local_lineage.meta.cluster
+        self._renewal_counts = Counter[str]()
+        self._window_started_at = LONG_AGO
+        self._detected_at = LONG_AGO
 
-    def note(self, call: ClientCall, lineage: Lineage, *, is_master: bool) -> None:
+    def inspect_request(
+        self, call: ClientCall, lineage: SeatTableLineage, *, is_master: bool
+    ) -> None:
         """Check whether a client's request shows that the client refuses the master as outdated.
 
         It is called for the requests of clients that search for a master although one is serving.
@@ -64,26 +66,29 @@ class SnapshotResetDetector:
         """
         # The clients of an earlier triad or single server name its terms until they know this one.
         if (
-            lineage.meta.cluster != self._cluster
-            or clock.wall_s() < lineage.meta.merged_s + SHOWN_S
+            lineage.meta.cluster != self._startup_cluster_id
+            or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S
         ):
             return
         now = clock.elapsed_s()
-        if now > self._counted_since + WINDOW_S or len(self._searches) > COUNTED_LIMIT:
-            self._searches = Counter()
-            self._counted_since = now
+        if (
+            now > self._window_started_at + WINDOW_S
+            or len(self._renewal_counts) > MAX_TRACKED_CHECKOUTS
+        ):
+            self._renewal_counts = Counter()
+            self._window_started_at = now
         if call.after_term > lineage.last_write.term:
-            self._seen_at = now
+            self._detected_at = now
         # A program that cannot reach the master also asks a standby often, but names this term.
         elif isinstance(call.request, Renew) and (
             is_master or call.after_term < lineage.last_write.term
         ):
             for first in call.request.ids[:1]:
-                self._searches[first] += 1
-                if self._searches[first] >= REPEATS:
-                    self._seen_at = now
+                self._renewal_counts[first] += 1
+                if self._renewal_counts[first] >= RETRY_THRESHOLD:
+                    self._detected_at = now
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning if, within the last day, a client has refused the master as outdated."""
-        if clock.elapsed_s() < self._seen_at + SHOWN_S:
-            yield _TEXT
+        if clock.elapsed_s() < self._detected_at + ALERT_RETENTION_S:
+            yield _ROLLBACK_WARNING

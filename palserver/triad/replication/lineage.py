@@ -3,9 +3,9 @@
 etcd loses writes when it is restored from a snapshot. Its revision numbers do not reveal that,
 because the restored etcd uses the same numbers again for new writes. So each write to the seat
 table stores an id of its own (`WriteId`), and each election records the last write of the previous
-term (`TableMeta`). The class `Lineage` holds both.
+term (`SeatTableMetadata`). The class `SeatTableLineage` holds both.
 
-Other releases read these values from etcd. So the field names of `TableMeta` and the order of the
+Other releases read these values from etcd. So the field names of `SeatTableMetadata` and the order of the
 fields of `WriteId` must not change.
 """
 
@@ -17,27 +17,27 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple
 
-from palserver.store.seat_file import CLOCK_TERMS_LIMIT, RESTORED_TERMS, TERM_S
+from palserver.store.seat_file import MAX_CLOCK_TERM, SECONDS_PER_TERM, TERMS_SKIPPED_ON_RESTORE
 
-SCHEMA = 1
-TABLE = "table/"
+SCHEMA_VERSION = 1
+TABLE_PREFIX = "table/"
 """The prefix of the etcd keys that hold the seat table."""
 
-LAST_WRITE = TABLE + "mark"
+LAST_WRITE_KEY = TABLE_PREFIX + "mark"
 """The key in etcd with the `WriteId` of the last write to the table. Each write replaces it."""
 
-META = TABLE + "meta"
-SIZE = TABLE + "size"
+META_KEY = TABLE_PREFIX + "meta"
+WRITE_SIZE_KEY = TABLE_PREFIX + "size"
 """The etcd key that says how many other keys the master's last write of seats has changed.
 
 A standby compares this number with the changes that it has received, and so notices when etcd has
 reported only a part of a write. Release 0.2 does not write this key.
 """
 
-HISTORY_TERMS = 100
+MAX_HISTORY_TERMS = 100
 """How many earlier terms, and how many earlier masters, a seat table remembers."""
 
-EARLIEST_S = 1_767_225_600.0
+DEFAULT_CREATION_TIME_S = 1_767_225_600.0
 """The start of 2026, which is assumed as a seat table's creation time if it records none."""
 
 
@@ -66,7 +66,7 @@ class WriteId(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TableMeta:
+class SeatTableMetadata:
     """Facts about a seat table as a whole, which are stored in etcd beside the seats.
 
     They change only when a master is elected, or when a server writes its local copy back to etcd.
@@ -89,7 +89,7 @@ class TableMeta:
             master.
     """
 
-    schema: int = SCHEMA
+    schema: int = SCHEMA_VERSION
     cluster: str = ""
     founded_s: float = 0.0
     history: Mapping[str, list[int]] = field(default_factory=dict)
@@ -100,32 +100,37 @@ class TableMeta:
     masters: Mapping[str, tuple[str, float]] = field(default_factory=dict)
 
 
-class Lineage(NamedTuple):
+class SeatTableLineage(NamedTuple):
     """Which writes a seat table has: its last write, and the last write of each earlier term."""
 
     last_write: WriteId = WriteId()
-    meta: TableMeta = TableMeta()
+    meta: SeatTableMetadata = SeatTableMetadata()
 
-    def updated(self, rows: Mapping[str, bytes | None]) -> Lineage:
-        """Return a copy of this `Lineage`, brought up to date with changes from etcd.
+    def with_changes(self, rows: Mapping[str, bytes | None]) -> SeatTableLineage:
+        """Return a copy of this `SeatTableLineage`, brought up to date with changes from etcd.
 
         ``rows`` maps the changed etcd keys to their new values. Only two etcd keys matter: the id
-        of the seat table's last write, and its `TableMeta`. If ``rows`` lacks one of them, the old
+        of the seat table's last write, and its `SeatTableMetadata`. If ``rows`` lacks one of them, the old
         value is kept. Raises ValueError or TypeError for a value that this release cannot read.
         """
         write_id, meta = self
-        if value := rows.get(META):
+        if value := rows.get(META_KEY):
             members = dict(json.loads(value))
-            if members.get("schema") != SCHEMA:
-                raise ValueError(f"schema {members.get('schema')}; this version reads {SCHEMA}")
-            meta = TableMeta(**members)
-        if value := rows.get(LAST_WRITE):
+            if members.get("schema") != SCHEMA_VERSION:
+                raise ValueError(
+                    f"schema {members.get('schema')}; this version reads {SCHEMA_VERSION}"
+                )
+            meta = SeatTableMetadata(**members)
+        if value := rows.get(LAST_WRITE_KEY):
             write_id = WriteId(*json.loads(value))
-        return Lineage(write_id, meta)
+        return SeatTableLineage(write_id, meta)
 
-    def rows(self) -> dict[str, bytes | None]:
-        """Return the etcd keys and values that store the table's last write and its `TableMeta`."""
-        return {LAST_WRITE: self.last_write.encode(), META: json.dumps(asdict(self.meta)).encode()}
+    def to_rows(self) -> dict[str, bytes | None]:
+        """Return the etcd keys and values that store the table's last write and its `SeatTableMetadata`."""
+        return {
+            LAST_WRITE_KEY: self.last_write.encode(),
+            META_KEY: json.dumps(asdict(self.meta)).encode(),
+        }
 
     def contains(self, write_id: WriteId) -> bool:
         """Whether the seat table has the write with this id.
@@ -139,20 +144,20 @@ class Lineage(NamedTuple):
         """
         if not write_id.token or write_id.term <= self.meta.forgotten:
             return True
-        return self._history().get(write_id.token, [0, -1])[1] >= write_id.writes
+        return self._last_write_by_term().get(write_id.token, [0, -1])[1] >= write_id.writes
 
-    def follows(self, last: Lineage) -> bool:
+    def directly_follows(self, previous: SeatTableLineage) -> bool:
         """Whether this table is exactly one write ahead of the table ``last``.
 
         Write 17 of term 4 is followed by write 18 of term 4, or by the election of term 5.
         """
         write_id = self.last_write
-        before = last.last_write
+        before = previous.last_write
         if write_id.token == before.token:
             return write_id.writes == before.writes + 1
         is_next = write_id.writes == 0 and write_id.term == before.term + 1
         ended = self.meta.history.get(before.token)
-        # An election writes two rows, and a watch can lose the one with the `TableMeta`. After the
+        # An election writes two rows, and a watch can lose the one with the `SeatTableMetadata`. After the
         # first election, the standby's copy would then have no cluster id. If that copy were later
         # written back to etcd, the triad would get a new cluster id.
         has_meta = ended == [before.term, before.writes] if before.token else self.meta.cluster
@@ -168,56 +173,62 @@ class Lineage(NamedTuple):
         The result also grows with the present time ``wall_s``, so that a second restore of the same
         backup does not repeat the term of the first restore.
         """
-        by_clock = int(wall_s - (self.meta.founded_s or EARLIEST_S)) // TERM_S
-        return max(self.last_write.term, min(by_clock, CLOCK_TERMS_LIMIT)) + RESTORED_TERMS
+        by_clock = (
+            int(wall_s - (self.meta.founded_s or DEFAULT_CREATION_TIME_S)) // SECONDS_PER_TERM
+        )
+        return max(self.last_write.term, min(by_clock, MAX_CLOCK_TERM)) + TERMS_SKIPPED_ON_RESTORE
 
-    def elected(self, term: int, servers: list[str], wall_s: float, copied: TableMeta) -> Lineage:
-        """Return the `Lineage` that a server writes to etcd to become master of the new ``term``.
+    def with_new_term(
+        self, term: int, servers: list[str], wall_s: float, local_meta: SeatTableMetadata
+    ) -> SeatTableLineage:
+        """Return the `SeatTableLineage` that a server writes to etcd to become master of the new ``term``.
 
         Args:
             term: The number of the new term, which gets a new election token.
             servers: The ids of the three servers in this server's license.
             wall_s: The present time.
-            copied: The `TableMeta` of this server's local copy of the seat table. It is used only
+            copied: The `SeatTableMetadata` of this server's local copy of the seat table. It is used only
                 if etcd has no cluster id yet. The result then takes the copy's cluster id, so that
                 clients recognize the triad and keep their seats.
         """
-        terms = sorted(self._history().items(), key=lambda item: item[1])
-        dropped = [each for _, (each, _) in terms[:-HISTORY_TERMS]]
+        terms = sorted(self._last_write_by_term().items(), key=lambda item: item[1])
+        dropped = [each for _, (each, _) in terms[:-MAX_HISTORY_TERMS]]
         meta = replace(
             self.meta,
-            history=dict(terms[-HISTORY_TERMS:]),
+            history=dict(terms[-MAX_HISTORY_TERMS:]),
             forgotten=max([self.meta.forgotten, *dropped]),
             servers=servers,
         )
         if not meta.cluster:
             first = (
-                copied
-                if copied.cluster
-                else TableMeta(cluster=secrets.token_hex(16), founded_s=wall_s)
+                local_meta
+                if local_meta.cluster
+                else SeatTableMetadata(cluster=secrets.token_hex(16), founded_s=wall_s)
             )
             meta = replace(meta, cluster=first.cluster, founded_s=first.founded_s)
-        return Lineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
+        return SeatTableLineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
-    def served_by(self, history: str, name: str, wall_s: float) -> Lineage:
-        """Return a new `Lineage` that records the server ``name`` as master from ``wall_s`` on.
+    def with_master(self, history_id: str, name: str, wall_s: float) -> SeatTableLineage:
+        """Return a new `SeatTableLineage` that records the server ``name`` as master from ``wall_s`` on.
 
         ``history`` is the id of that server's usage history. With this record, ``palserver report``
         can warn when the history of a former master is missing.
         """
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
-        ended = {key: (who, until_s or wall_s) for key, (who, until_s) in masters[-HISTORY_TERMS:]}
-        return self._replace(meta=replace(self.meta, masters=ended | {history: (name, 0.0)}))
+        ended = {
+            key: (who, until_s or wall_s) for key, (who, until_s) in masters[-MAX_HISTORY_TERMS:]
+        }
+        return self._replace(meta=replace(self.meta, masters=ended | {history_id: (name, 0.0)}))
 
-    def merged(self, other: Lineage, wall_s: float) -> TableMeta:
-        """Return the `TableMeta` to store in etcd after a local copy was written back to etcd.
+    def merge_metadata(self, other: SeatTableLineage, wall_s: float) -> SeatTableMetadata:
+        """Return the `SeatTableMetadata` to store in etcd after a local copy was written back to etcd.
 
         ``self`` describes etcd's seat table, and ``other`` the local copy. The result lists the
         terms and the former masters of both, and has the older of their two cluster ids. ``wall_s``
         is the present time, which is recorded for the warnings in the status.
         """
         history = dict(self.meta.history)
-        for token, end in Lineage._history(other).items():
+        for token, end in SeatTableLineage._last_write_by_term(other).items():
             history[token] = max(end, history.get(token, end))
         both = [*self.meta.masters.items(), *other.meta.masters.items()]
         masters = dict(sorted(both, key=lambda item: item[1][1] or wall_s))
@@ -237,7 +248,7 @@ class Lineage(NamedTuple):
             merged_s=wall_s if is_late else max(self.meta.merged_s, other.meta.merged_s),
         )
 
-    def _history(self) -> dict[str, list[int]]:
+    def _last_write_by_term(self) -> dict[str, list[int]]:
         """Return the last write of each term, including the present term.
 
         The result maps a term's election token to the term's number and the number of that write.

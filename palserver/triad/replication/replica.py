@@ -16,21 +16,28 @@ from itertools import groupby
 from operator import attrgetter
 
 from palserver import clock
-from palserver.model.seats import Record, Version
-from palserver.triad.etcd.client import OUT_OF_RANGE, Entry, Etcd, EtcdError, Json, revision_of
+from palserver.model.seats import Record, RecordVersion
+from palserver.triad.etcd.client import (
+    OUT_OF_RANGE,
+    EtcdClient,
+    EtcdError,
+    Json,
+    KeyValue,
+    get_revision,
+)
 from palserver.triad.replication.lineage import (
-    HISTORY_TERMS,
-    LAST_WRITE,
-    META,
-    SIZE,
-    TABLE,
-    Lineage,
+    LAST_WRITE_KEY,
+    MAX_HISTORY_TERMS,
+    META_KEY,
+    TABLE_PREFIX,
+    WRITE_SIZE_KEY,
+    SeatTableLineage,
     WriteId,
 )
-from palserver.triad.replication.local_copy import LocalCopy
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.rows import (
     Rows,
-    StoredTable,
+    SeatTableCache,
     changes_to_merge,
     changes_to_replace,
     split_records,
@@ -38,7 +45,7 @@ from palserver.triad.replication.rows import (
 )
 
 
-class Replica:
+class SeatTableReplica:
     """The seat table as etcd has it, kept in memory and in the local copy on disk.
 
     ``dead_s`` is how long the ids of returned checkouts are remembered. All coroutines raise
@@ -50,61 +57,63 @@ class Replica:
             answer. While it is None, the server cannot become master.
     """
 
-    def __init__(self, etcd: Etcd, copy: LocalCopy, dead_s: float) -> None:
+    def __init__(
+        self, etcd: EtcdClient, local_copy: LocalSeatTableCopy, retired_id_ttl_s: float
+    ) -> None:
         self._etcd = etcd
-        self._copy = copy
-        self._dead_s = dead_s
+        self._local_copy = local_copy
+        self._retired_id_ttl_s = retired_id_ttl_s
         self._revision = 0
         # The tokens of this server's elections whose only purpose was to replace an older table in
         # etcd by the local copy. See `_is_ahead_of`.
-        self._repairs: deque[str] = deque(maxlen=HISTORY_TERMS)
+        self._repair_tokens: deque[str] = deque(maxlen=MAX_HISTORY_TERMS)
         # A write can still be under way when its term has ended and the watch starts again. They
         # must not both change the table.
-        self._in_use = asyncio.Lock()
-        self.stored: StoredTable | None = None
+        self._lock = asyncio.Lock()
+        self.cache: SeatTableCache | None = None
 
     @property
-    def lineage(self) -> Lineage:
+    def lineage(self) -> SeatTableLineage:
         """Which writes to the seat table this replica has."""
-        return self._copy.lineage
+        return self._local_copy.lineage
 
     def apply(self, rows: Rows) -> None:
         """Apply changed keys and values from etcd to the table in memory and to the local copy.
 
         If that fails halfway, ``stored`` is left None, so that the table is loaded again.
         """
-        stored, self.stored = self.stored, None
-        write_id = self.lineage.updated(rows).last_write
+        stored, self.cache = self.cache, None
+        write_id = self.lineage.with_changes(rows).last_write
         if stored is not None:
             now = clock.elapsed_s()
-            stored.read(rows, Version(write_id.term, write_id.op), now)
-            stored.table.forget_dead(before=now - self._dead_s)
-            self._copy.update(rows)
-            self.stored = stored
+            stored.apply_rows(rows, RecordVersion(write_id.term, write_id.op), now)
+            stored.table.prune_tombstones(before=now - self._retired_id_ttl_s)
+            self._local_copy.update(rows)
+            self.cache = stored
 
     # --- as standby -------------------------------------------------------------------------------
 
-    async def follow(self, on_progress: Callable[[], None]) -> None:
+    async def replicate(self, on_progress: Callable[[], None]) -> None:
         """Catch up with the seat table in etcd, and then apply each change as it happens.
 
         ``on_progress`` is called whenever the replica has been brought up to date. The method
         returns early if the replica has missed a change, or if etcd has lost writes that the
         replica has. The caller must then run it again.
         """
-        async with self._in_use:
-            if not (await self._can_resume() or await self._load()):
+        async with self._lock:
+            if not (await self._try_resume() or await self._load()):
                 return
             on_progress()
-            async with aclosing(self._etcd.watch(TABLE, self._revision)) as changes:
+            async with aclosing(self._etcd.watch(TABLE_PREFIX, self._revision)) as changes:
                 async for entries in changes:
-                    if not _continues(self.lineage, entries):
-                        self.stored = None
+                    if not _can_apply_incrementally(self.lineage, entries):
+                        self.cache = None
                         return
                     self.apply({each.key: each.value or None for each in entries})
-                    self._revision = entries[-1].changed
+                    self._revision = entries[-1].mod_revision
                     on_progress()
 
-    async def _can_resume(self) -> bool:
+    async def _try_resume(self) -> bool:
         """Return whether the replica can follow etcd's changes again without a full reload.
 
         This is asked after the stream of changes from etcd was interrupted. A new stream must begin
@@ -116,19 +125,19 @@ class Replica:
         # seen. The ids of the last writes are compared, because the revision number alone proves
         # nothing: an etcd that was restored from a backup uses the same numbers again.
         etcd = self._etcd
-        for revision in (0, self._revision) if self.stored else ():
+        for revision in (0, self._revision) if self.cache else ():
             try:
                 answer = await etcd.call(
-                    "kv/range", {**etcd.keys(LAST_WRITE), "revision": revision}
+                    "kv/range", {**etcd.key_range(LAST_WRITE_KEY), "revision": revision}
                 )
             except EtcdError as error:
                 if error.code != OUT_OF_RANGE:
                     raise
                 break
-            if lineage_of(etcd.entries(answer)).last_write == self.lineage.last_write:
-                self._revision = revision or revision_of(answer)
+            if parse_lineage(etcd.parse_entries(answer)).last_write == self.lineage.last_write:
+                self._revision = revision or get_revision(answer)
                 return True
-        self.stored = None
+        self.cache = None
         return False
 
     async def _load(self) -> bool:
@@ -138,21 +147,25 @@ class Replica:
         False. Loading would overwrite what may be the only record of those writes.
         """
         etcd = self._etcd
-        lineage = lineage_of(etcd.entries(await etcd.read(etcd.keys(LAST_WRITE), etcd.keys(META))))
+        lineage = parse_lineage(
+            etcd.parse_entries(
+                await etcd.read(etcd.key_range(LAST_WRITE_KEY), etcd.key_range(META_KEY))
+            )
+        )
         if not lineage.contains(self.lineage.last_write):
             return False
-        stored = StoredTable()
+        stored = SeatTableCache()
         rows: Rows = {}
-        async for revision, page in etcd.pages(TABLE):
+        async for revision, page in etcd.read_pages(TABLE_PREFIX):
             self._revision = revision
             values = _values(page)
-            stored.read(values, Version(0, 0), clock.elapsed_s())
+            stored.apply_rows(values, RecordVersion(0, 0), clock.elapsed_s())
             rows.update(values)
         # Checked again, since etcd may have been restored between the two reads.
-        if not Lineage().updated(rows).contains(self.lineage.last_write):
+        if not SeatTableLineage().with_changes(rows).contains(self.lineage.last_write):
             return False
-        self._copy.replace(rows)
-        self.stored = stored
+        self._local_copy.replace(rows)
+        self.cache = stored
         return True
 
     # --- as master --------------------------------------------------------------------------------
@@ -163,8 +176,8 @@ class Replica:
         ``fence`` is the condition that this server still has the master key. If it has not, etcd
         stores nothing, and EtcdError is raised.
         """
-        async with self._in_use:
-            stored = self.stored
+        async with self._lock:
+            stored = self.cache
             if stored is None:
                 raise EtcdError("the table must be loaded again")
             try:
@@ -172,19 +185,21 @@ class Replica:
                     last = self.lineage.last_write
                     now = clock.elapsed_s()
                     write_id = last._replace(writes=last.writes + 1, op=part[-1].version.op)
-                    rows = stored.write(part, write_id, now, dead_s=self._dead_s)
-                    stored.table.forget_dead(before=now - self._dead_s)
-                    rows[LAST_WRITE] = write_id.encode()
-                    rows[SIZE] = b"%d" % len(rows)
+                    rows = stored.apply_records(
+                        part, write_id, now, retired_id_ttl_s=self._retired_id_ttl_s
+                    )
+                    stored.table.prune_tombstones(before=now - self._retired_id_ttl_s)
+                    rows[LAST_WRITE_KEY] = write_id.encode()
+                    rows[WRITE_SIZE_KEY] = b"%d" % len(rows)
                     await self._commit(rows, last, fence)
-                    self._copy.update(rows)
+                    self._local_copy.update(rows)
             except BaseException:
                 # The table in memory has the records, and etcd may or may not have them. Only
                 # loading the table again can tell.
-                self.stored = None
+                self.cache = None
                 raise
 
-    def expect_repair(self, found: WriteId, token: str) -> None:
+    def record_repair_attempt(self, etcd_last_write: WriteId, token: str) -> None:
         """Note that this server is about to take the master key to write its local copy to etcd.
 
         Taking the master key is itself a write to etcd's seat table, and the local copy lacks that
@@ -197,10 +212,10 @@ class Replica:
         """
         # This must run before the election is sent, since etcd may store the election even if no
         # answer arrives.
-        if self._is_ahead_of(found):
-            self._repairs.append(token)
+        if self._can_overwrite(etcd_last_write):
+            self._repair_tokens.append(token)
 
-    def _is_ahead_of(self, found: WriteId) -> bool:
+    def _can_overwrite(self, found: WriteId) -> bool:
         """Return whether the local copy has all of etcd's writes, and may overwrite etcd's table.
 
         This is asked when etcd has lost data, as after a restore from a backup. ``found`` is the
@@ -210,9 +225,11 @@ class Replica:
         # Replacing is better than adding, after which seats that were returned since the backup can
         # stay taken. ``_repairs`` has the tokens of this server's own interrupted attempts to write
         # the copy back. Their writes have added nothing that the copy lacks.
-        return self.lineage.contains(found) or found.token in self._repairs
+        return self.lineage.contains(found) or found.token in self._repair_tokens
 
-    async def repair(self, found: WriteId, lineage: Lineage, fence: Json) -> None:
+    async def repair(
+        self, etcd_last_write: WriteId, lineage: SeatTableLineage, fence: Json
+    ) -> None:
         """Write to etcd the seats that it has lost, and that the local copy still has.
 
         If etcd only has an older state of the local copy's seat table, the copy replaces it. If
@@ -225,27 +242,28 @@ class Replica:
                 when it took the master key.
             fence: The condition that this server still has the master key.
         """
-        self.stored = None
+        self.cache = None
         stored: dict[str, bytes] = {}
-        async for _, page in self._etcd.pages(TABLE):
+        async for _, page in self._etcd.read_pages(TABLE_PREFIX):
             stored |= _values(page)
         is_foreign = lineage.meta.cluster != self.lineage.meta.cluster
         plan = (
             changes_to_replace
-            if self._is_ahead_of(found)
+            if self._can_overwrite(etcd_last_write)
             else partial(changes_to_merge, is_foreign=is_foreign)
         )
         last = lineage.last_write
-        for rows in split_rows(await asyncio.to_thread(plan, stored, self._copy.rows())):
+        for rows in split_rows(await asyncio.to_thread(plan, stored, self._local_copy.rows())):
             write_id = last._replace(writes=last.writes + 1, is_repair=True)
-            await self._commit(rows | {LAST_WRITE: write_id.encode()}, last, fence)
+            await self._commit(rows | {LAST_WRITE_KEY: write_id.encode()}, last, fence)
             last = write_id
         # Only this last write says that etcd contains the copy. Until then the server goes on
         # announcing that etcd lacks writes, so nobody serves from a half restored table.
-        end = Lineage(
-            last._replace(writes=last.writes + 1), lineage.merged(self.lineage, clock.wall_s())
+        end = SeatTableLineage(
+            last._replace(writes=last.writes + 1),
+            lineage.merge_metadata(self.lineage, clock.wall_s()),
         )
-        await self._commit(end.rows(), last, fence)
+        await self._commit(end.to_rows(), last, fence)
 
     async def _commit(self, rows: Rows, last: WriteId, fence: Json) -> None:
         """Write rows of the seat table to etcd in one transaction, or raise EtcdError.
@@ -258,26 +276,26 @@ class Replica:
         3. The old master wakes, and sends its write. Its master key is gone, so etcd refuses.
 
         The second is that ``last`` is still the table's last write. It stops a delayed write of a
-        server that still has the master key. `Etcd.call` may send a request twice, and a write that
+        server that still has the master key. `EtcdClient.call` may send a request twice, and a write that
         has timed out may arrive in that server's next term. Either would overwrite newer rows.
         """
         etcd = self._etcd
         answer = await etcd.transact(
-            [etcd.put(key, value) for key, value in rows.items()],
-            when=[fence, etcd.equals(LAST_WRITE, last.encode())],
-            otherwise=[etcd.get(LAST_WRITE)],
+            [etcd.put_op(key, value) for key, value in rows.items()],
+            when=[fence, etcd.compare_value(LAST_WRITE_KEY, last.encode())],
+            otherwise=[etcd.get_op(LAST_WRITE_KEY)],
         )
         # If the request was sent twice, the second one fails and finds the id that the first one
         # has written. That is a success.
         if (
             not answer.get("succeeded")
-            and _values(etcd.entries(answer)).get(LAST_WRITE) != rows[LAST_WRITE]
+            and _values(etcd.parse_entries(answer)).get(LAST_WRITE_KEY) != rows[LAST_WRITE_KEY]
         ):
             raise EtcdError("this server is no longer the master")
-        self._revision = revision_of(answer)
+        self._revision = get_revision(answer)
 
 
-def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
+def _can_apply_incrementally(lineage: SeatTableLineage, changes: Sequence[KeyValue]) -> bool:
     """Whether a standby can apply these ``changes`` from etcd, instead of loading the table again.
 
     ``lineage`` says which writes the standby has. etcd before 3.4.36 and 3.5.18 can fail to report
@@ -287,24 +305,24 @@ def _continues(lineage: Lineage, changes: Sequence[Entry]) -> bool:
 
     The result is also False for a write that brings back seats which etcd had lost.
     """
-    for _, entries in groupby(changes, attrgetter("changed")):
+    for _, entries in groupby(changes, attrgetter("mod_revision")):
         rows = {each.key: each.value for each in entries}
         last = lineage
-        lineage = lineage.updated(rows)
-        is_whole = SIZE not in rows or rows[SIZE] == b"%d" % (len(rows) - 1)
-        if lineage.last_write.is_repair or not (is_whole and lineage.follows(last)):
+        lineage = lineage.with_changes(rows)
+        is_whole = WRITE_SIZE_KEY not in rows or rows[WRITE_SIZE_KEY] == b"%d" % (len(rows) - 1)
+        if lineage.last_write.is_repair or not (is_whole and lineage.directly_follows(last)):
             return False
     return True
 
 
-def lineage_of(entries: Mapping[str, Entry]) -> Lineage:
-    """Return a seat table's `Lineage`, which says which writes the table has.
+def parse_lineage(entries: Mapping[str, KeyValue]) -> SeatTableLineage:
+    """Return a seat table's `SeatTableLineage`, which says which writes the table has.
 
     ``entries`` are keys and values that were read from etcd. Two of them are used: the id of the
     table's last write, and its `TableMeta`.
     """
-    return Lineage().updated(_values(entries))
+    return SeatTableLineage().with_changes(_values(entries))
 
 
-def _values(entries: Mapping[str, Entry]) -> dict[str, bytes]:
+def _values(entries: Mapping[str, KeyValue]) -> dict[str, bytes]:
     return {key: entry.value for key, entry in entries.items()}

@@ -13,7 +13,7 @@ import pytest
 
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
-from palserver.model.limits import PARK_LIMIT_S
+from palserver.model.limits import MAX_LONG_POLL_S
 from tests.support.processes import STEADY_S, wait_until
 
 resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
@@ -114,7 +114,7 @@ def test_connections_of_strangers_make_room_too(*, tls: bool, sent: bytes) -> No
 
 def test_a_node_whose_connections_are_all_in_use_refuses_newcomers() -> None:
     """They get 503 with Retry-After. Other nodes can connect, and parked requests are answered."""
-    waiting = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\nprefer: wait=%d\r\n\r\n" % PARK_LIMIT_S
+    waiting = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\nprefer: wait=%d\r\n\r\n" % MAX_LONG_POLL_S
     with FakeTriad(features={"X": 5}) as triad, ExitStack() as stack:
         triad.wait_until_serving(LIMIT_S)
         triad.primary.kill()

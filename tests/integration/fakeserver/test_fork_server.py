@@ -21,16 +21,16 @@ import pytest
 
 from fakeserver import FakeTriad
 from fakeserver.backends.fork_server import (
-    KILLED,
-    Forked,
+    KILLED_EXIT_CODE,
+    ForkedProcess,
     ForkServer,
-    ForkServerGone,
+    ForkServerError,
     shared_fork_server,
 )
 from fakeserver.backends.parent_death import SpawnerThread
 from fakeserver.backends.subprocess_node import SubprocessNode
-from fakeserver.http.ports import Port
-from fakeserver.model.config import Settings
+from fakeserver.http.ports import ReservedPort
+from fakeserver.model.config import NodeSettings
 from fakeserver.model.timing import default_ttl_s
 from tests.support.privileges import as_nobody
 from tests.support.processes import wait_until
@@ -198,15 +198,15 @@ def test_the_exit_code_of_an_ended_node_is_available_to_each_caller() -> None:
         assert (node.wait(LIMIT_S), node.poll()) == (0, 0)
         killed = own.spawn(stderr.fileno(), listener.fileno())
         killed.kill()
-        assert killed.wait(LIMIT_S) == KILLED
+        assert killed.wait(LIMIT_S) == KILLED_EXIT_CODE
         killed.send_signal(signal.SIGKILL)  # must send nothing: the process id may be reused
-        assert killed.has_changed(os.WSTOPPED)
-        with pytest.raises(ForkServerGone):
-            own.ask({"do": "reap", "pid": killed.pid})
+        assert killed.poll_state_change(os.WSTOPPED)
+        with pytest.raises(ForkServerError):
+            own.request({"do": "reap", "pid": killed.pid})
         lives = [own.is_alive]  # a failed request does not end it
         own.close()
         assert [*lives, own.is_alive] == [True, False]
-        with pytest.raises(ForkServerGone):
+        with pytest.raises(ForkServerError):
             own.spawn(stderr.fileno(), listener.fileno())
         for each in (node, killed):
             each.stdin.close()
@@ -218,8 +218,8 @@ def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> Non
     gone = ForkServer()
     gone.close()
     for find in (lambda: None, lambda: gone):
-        port, spawner = Port("127.0.0.1", 0), SpawnerThread()
-        settings = Settings(
+        port, spawner = ReservedPort("127.0.0.1", 0), SpawnerThread()
+        settings = NodeSettings(
             role="primary",
             triad=(port.address,) * 3,
             cluster="c",
@@ -245,7 +245,7 @@ def test_without_a_fork_server_a_node_is_started_directly(tmp_path: Path) -> Non
 
 
 @contextmanager
-def forked_node() -> Iterator[tuple[ForkServer, Forked]]:
+def forked_node() -> Iterator[tuple[ForkServer, ForkedProcess]]:
     """Fork a node that waits for its settings; yield the fork server and the node."""
     own = ForkServer()
     with ExitStack() as stack, socket.socket() as listener, open(os.devnull, "wb") as stderr:
@@ -300,13 +300,15 @@ def test_an_interrupted_request_does_not_affect_the_next_one() -> None:
         try:
             timer.start()
             with pytest.raises(Interrupted):
-                own.ask({"do": "changed", "pid": node.pid, "flag": os.WSTOPPED})
+                own.request({"do": "changed", "pid": node.pid, "flag": os.WSTOPPED})
         finally:
             timer.join()
             signal.signal(signal.SIGUSR1, before)
         assert not own.is_alive
         node.stdin.close()
-        assert node.wait(LIMIT_S) == KILLED  # the fork server that knew the exit code is gone
+        assert (
+            node.wait(LIMIT_S) == KILLED_EXIT_CODE
+        )  # the fork server that knew the exit code is gone
 
 
 def test_a_fork_that_fails_without_descriptors_leaks_none() -> None:

@@ -40,7 +40,7 @@ def test_nodes_in_this_process_elect_a_master_and_waits_time_out():
 
 @pytest.mark.usefixtures("_frozen")
 def test_a_process_that_does_not_stop_is_killed(monkeypatch):
-    monkeypatch.setattr(subprocess_node, "STOP_LIMIT_S", 0.0)
+    monkeypatch.setattr(subprocess_node, "STOP_TIMEOUT_S", 0.0)
     settings = SimpleNamespace(role="primary", failover_s=0.01)
     node = subprocess_node.SubprocessNode(settings, None, spawner=None, reaper=None)
     node._process = process = Mock(**{"poll.side_effect": [None] * 100})

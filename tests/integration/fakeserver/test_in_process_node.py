@@ -16,7 +16,7 @@ import pytest
 
 from fakeserver import FakeTriad, FakeTriadError
 from fakeserver.backends import launcher
-from fakeserver.http.ports import bound
+from fakeserver.http.ports import bind_socket
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.platforms.loops import new_server_loop
@@ -187,7 +187,7 @@ def test_replies_are_not_delayed_by_nagles_algorithm() -> None:
             )
             writer.close()
 
-        listener = bound("127.0.0.1", 0)
+        listener = bind_socket("127.0.0.1", 0)
         listener.listen()
         async with await asyncio.start_server(take, sock=listener):
             _, writer = await asyncio.open_connection(*listener.getsockname())
@@ -214,7 +214,7 @@ def test_a_command_sent_while_a_node_ends_completes(
             number = process.send("settle", limit_s=LIMIT_S)  # a single node never settles
         triad.tertiary.kill()
         for each in on_the_way:
-            process._scheduler.call(each)
+            process._scheduler.call_soon(each)
         with pytest.raises(FakeTriadError, match="has ended"):
             process.receive(number)
 
@@ -233,10 +233,10 @@ def test_a_command_runs_without_delay(triad: FakeTriad, monkeypatch: pytest.Monk
         wake()
 
     # Else a node's timer could wake the thread between the command and the look at ``due_s``.
-    process._scheduler.put(lambda: is_woken.wait(LIMIT_S))
+    process._scheduler.enqueue(lambda: is_woken.wait(LIMIT_S))
     monkeypatch.setattr(process._scheduler, "wake", note_and_wake)
     number = process.send("look", path="/v1/status")
-    process._scheduler.put(lambda: due_s.append(process._run.scheduled.due_s))
+    process._scheduler.enqueue(lambda: due_s.append(process._runner.scheduled_loop.next_step_s))
     assert process.receive(number)["body"]["role"] == "tertiary"
     assert (woken[0], due_s) == (0, [0.0])
 
@@ -246,7 +246,7 @@ def test_a_reset_without_a_serving_node_raises(
 ) -> None:
     """API, ``reset``: returns once a node serves or raises on timeout; a later one may work."""
     with monkeypatch.context() as patch:
-        patch.setattr(launcher, "SETTLE_LIMIT_S", 0.0)
+        patch.setattr(launcher, "SETTLE_TIMEOUT_S", 0.0)
         with pytest.raises(FakeTriadError, match="No master was elected within 0 s of a reset"):
             triad.reset()
     triad.reset()
@@ -261,7 +261,7 @@ def test_a_closed_triad_starts_no_node_and_keeps_no_port() -> None:
         with pytest.raises(FakeTriadError, match="is closed"):
             node.restart()
         node.kill()
-        bound(node.host, node.port).close()
+        bind_socket(node.host, node.port).close()
 
 
 @pytest.mark.parametrize("in_process", [True, False])
@@ -328,6 +328,6 @@ def test_a_cleared_fault_no_longer_slows_connections(triad: FakeTriad) -> None:
         asked_for_status(meanwhile)
         triad.heal()
         process: Any = triad.primary._process
-        server = process._run.commands.injector._server
+        server = process._runner.commands.injector._server
         assert len(server.connections) >= 2
-    assert (server.endpoint, server.send) == (process._run.commands.driver, None)
+    assert (server.endpoint, server.send_hook) == (process._runner.commands.driver, None)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fakeserver import FakeTriad, FakeTriadError
-from fakeserver.backends.interpreter import NODE_MARK, interpreter
+from fakeserver.backends.interpreter import NODE_PROCESS_VARIABLE, find_interpreter
 
 pytestmark = [
     pytest.mark.real,
@@ -73,7 +73,7 @@ def test_a_program_that_embeds_python_starts_no_process(
 def test_the_names_of_interpreters_are_known(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """As CPython, PyPy and the distributions call them."""
     monkeypatch.setattr(sys, "executable", name)
-    assert interpreter() == name
+    assert find_interpreter() == name
 
 
 @pytest.mark.parametrize("place, name", [("sys", "frozen"), ("__main__", "__compiled__")])
@@ -115,7 +115,7 @@ def test_the_command_line_refuses_in_a_marked_process() -> None:
     """
     done = subprocess.run(
         [sys.executable, "-m", "fakeserver", "--feature", "X=1"],
-        env=os.environ | {NODE_MARK: "1"},
+        env=os.environ | {NODE_PROCESS_VARIABLE: "1"},
         capture_output=True,
         text=True,
         check=False,

@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from fakeserver.http import server
-from fakeserver.http.guard import PEER_LIMIT_BYTES
-from fakeserver.http.messages import Request
-from fakeserver.http.peer_client import Link
-from fakeserver.http.ports import bound
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES
+from fakeserver.http.messages import HttpRequest
+from fakeserver.http.peer_client import PeerClient
+from fakeserver.http.ports import bind_socket
 from fakeserver.http.server import HttpConnection, HttpServer
 from fakeserver.model.events import (
     Answer,
@@ -41,16 +41,16 @@ from fakeserver.model.events import (
     Stop,
     Tick,
 )
-from fakeserver.model.peer_messages import Append, Heartbeat, HeartbeatReply, Message
+from fakeserver.model.peer_messages import AppendRequest, Heartbeat, HeartbeatResponse, Message
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.driver import End, NodeDriver
-from fakeserver.runtime.journal import Recorder, read_log_lines
+from fakeserver.runtime.driver import NodeDriver, NodeExitStatus
+from fakeserver.runtime.journal import NodeLogWriter, read_log_lines
 from fakeserver.runtime.serve import serve
-from fakeserver.runtime.storage import Storage
-from fakeserver.runtime.table_file import COPIED_AT_ONCE
+from fakeserver.runtime.storage import NodeStorage
+from fakeserver.runtime.table_file import COMPACTION_BATCH_SIZE
 from palserver.model.requests import ClientCall, Renew, Status, Usage
 from palserver.model.roles import Role
-from palserver.model.seats import SeatRecord, Version
+from palserver.model.seats import RecordVersion, SeatRecord
 from palserver.wire import codec
 from tests.support.faulty_servers import LINGER
 from tests.support.systems import needs_posix
@@ -58,7 +58,7 @@ from tests.support.systems import needs_posix
 LIMIT_S = 45.0
 ID = "5f0c3a52-5b1e-4f8e-9a35-1f2f7f6e0001"
 IDENTITY = {"node": "1@127.0.0.1", "role": "primary", "cluster": "c", "term": 1}
-RECORD = SeatRecord(feature="X", index=0, version=Version(1, 1), seq=1, grant=None)
+RECORD = SeatRecord(feature="X", index=0, version=RecordVersion(1, 1), seq=1, grant=None)
 HEARTBEAT = Heartbeat(
     sender=Role.SECONDARY,
     cluster="c",
@@ -69,7 +69,7 @@ HEARTBEAT = Heartbeat(
     master_term=0,
     hears=(),
 )
-BEAT_REPLY = HeartbeatReply(
+BEAT_REPLY = HeartbeatResponse(
     sender=Role.PRIMARY, cluster="c", term=1, sent_at=1.0, accepted=False, op=0
 )
 
@@ -157,24 +157,24 @@ class Client:
 
 @asynccontextmanager
 async def served(
-    folder: Path, script: Script = lambda _: None, *, recorder: Recorder | None = None
+    folder: Path, script: Script = lambda _: None, *, recorder: NodeLogWriter | None = None
 ) -> AsyncIterator[tuple[ScriptedNode, NodeDriver, tuple[str, int]]]:
     """Serve a scripted node, which is its own peer, until the end of the block.
 
     Afterwards no task or connection of it remains.
     """
     node = ScriptedNode(script)
-    listener = bound("127.0.0.1", 0)
+    listener = bind_socket("127.0.0.1", 0)
     address: tuple[str, int] = listener.getsockname()
     driver = NodeDriver(
         node,
-        disk=Storage(folder, cluster="c", boot="b", fsync=False),
-        recorder=recorder or Recorder(folder),
+        disk=NodeStorage(folder, cluster="c", boot="b", fsync=False),
+        recorder=recorder or NodeLogWriter(folder),
         peers={Role.SECONDARY: address, Role.TERTIARY: address},
         peer_timeout_s=LIMIT_S,
     )
     ready = asyncio.Event()
-    serving = asyncio.create_task(serve(driver, listener, when_ready=ready.set), name="test serve")
+    serving = asyncio.create_task(serve(driver, listener, on_ready=ready.set), name="test serve")
     async with asyncio.timeout(LIMIT_S):
         await ready.wait()
         try:
@@ -244,7 +244,7 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, dates: int
 ) -> None:
     """T14: with the next entry alone, a reader could not date a quiet night. T6: only a master."""
-    monkeypatch.setattr("fakeserver.runtime.driver.LONGEST_SLEEP_S", 0.0)
+    monkeypatch.setattr("fakeserver.runtime.driver.MAX_SLEEP_S", 0.0)
     hours = 0
 
     def script(event: Event) -> Iterable[Effect] | None:
@@ -254,7 +254,7 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
 
     async def main() -> None:
         nonlocal hours
-        recorder = Recorder(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
+        recorder = NodeLogWriter(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
         recorder.debug("OUT")
         async with served(tmp_path, script, recorder=recorder) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
@@ -271,7 +271,7 @@ def test_a_masters_log_has_the_date_after_each_hour_without_entries(
 
 def test_a_log_is_compacted_while_the_node_answers(tmp_path: Path) -> None:
     """E7: nothing waits for the copy, not even for its flush."""
-    records = tuple(replace(RECORD, index=index) for index in range(3 * COPIED_AT_ONCE))
+    records = tuple(replace(RECORD, index=index) for index in range(3 * COMPACTION_BATCH_SIZE))
     written = AppendRecords(records=records, lineage=())
     whole = CompactLog(records=records, lineage=())
 
@@ -372,7 +372,7 @@ def test_a_heartbeat_that_is_due_goes_before_the_requests_that_wait(tmp_path: Pa
     async def main() -> None:
         async with served(tmp_path) as (node, driver, _):
             for _ in range(2):
-                driver.begin(ClientCall(request=Status()), lambda _: None)
+                driver.submit(ClientCall(request=Status()), lambda _: None)
             node.wake_at = now_s()
             node.events.clear()
             await asyncio.sleep(0)
@@ -394,10 +394,12 @@ def test_a_halted_node_prints_its_reason(tmp_path: Path) -> None:
     async def main() -> None:
         async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
-            assert await driver.wait_halted() == End(reason="Not my cluster.", exit_code=2)
+            assert await driver.wait_halted() == NodeExitStatus(
+                reason="Not my cluster.", exit_code=2
+            )
         async with served(tmp_path) as (_, driver, _):
             driver.stop()
-            assert await driver.wait_halted() == End(reason="", exit_code=0)
+            assert await driver.wait_halted() == NodeExitStatus(reason="", exit_code=0)
 
     asyncio.run(main())
 
@@ -406,7 +408,7 @@ def test_an_idle_connection_is_closed_after_a_plain_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bounds: the connection of a client that vanished is closed after a timeout."""
-    monkeypatch.setattr(server, "KEEP_ALIVE_S", 0.001)
+    monkeypatch.setattr(server, "KEEP_ALIVE_TIMEOUT_S", 0.001)
 
     async def play() -> None:
         async with served(tmp_path) as (_, _, address), connected(address) as client:
@@ -635,12 +637,12 @@ def test_a_plain_request_over_the_limit_is_refused() -> None:
 
     server = HttpServer(Nobody())
     for path, limit in (
-        ("/v1/renewals", codec.REQUEST_LIMIT_BYTES),
-        ("/v1/peer/append", PEER_LIMIT_BYTES),
+        ("/v1/renewals", codec.MAX_REQUEST_BYTES),
+        ("/v1/peer/append", MAX_PEER_MESSAGE_BYTES),
     ):
         for size in (limit, limit + 1):
-            request = Request(method="POST", path=path, headers=(), body=b" " * size)
-            assert server.answer(request, replies.append) is None
+            request = HttpRequest(method="POST", path=path, headers=(), body=b" " * size)
+            assert server.handle_request(request, replies.append) is None
     assert [reply.status for reply in replies] == [400, 413, 400, 413]
 
 
@@ -764,7 +766,7 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """E4, E7: both disks work at the same time, and no answer promises what a power cut takes."""
-    append = Append(
+    append = AppendRequest(
         sender=Role.PRIMARY,
         cluster="c",
         term=1,
@@ -787,11 +789,13 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
         async with served(tmp_path, script) as (_, driver, address), connected(address) as client:
             at_flush = list[tuple[set[str], int]]()
 
-            def flush(_disk: Storage) -> None:
-                at_flush.append(({kind for _, kind in driver._peers._links}, len(driver._asked)))
+            def flush(_disk: NodeStorage) -> None:
+                at_flush.append(
+                    ({kind for _, kind in driver._peers._links}, len(driver._response_callbacks))
+                )
 
             driver._disk.open_log(is_new=True)
-            monkeypatch.setattr(Storage, "flush", flush)
+            monkeypatch.setattr(NodeStorage, "flush", flush)
             assert (await client.ask("GET", "/v1/usage"))[0] == 200
             assert ({"append"}, 1) in at_flush
 
@@ -802,12 +806,12 @@ def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A firewall has forgotten all of them, or none."""
-    renewed = list[Link]()
+    renewed = list[PeerClient]()
 
-    def renew(link: Link) -> None:
+    def renew(link: PeerClient) -> None:
         renewed.append(link)
 
-    monkeypatch.setattr(Link, "renew", renew)
+    monkeypatch.setattr(PeerClient, "reconnect", renew)
 
     async def main() -> None:
         async with served(tmp_path) as (_, driver, _):
@@ -841,7 +845,7 @@ def test_only_a_second_acknowledgement_of_the_tertiary_waits(
             for sender in senders:
                 about = {"reply": True, "sender": sender.value, "cluster": "c", "term": 1}
                 reply = about | {"sent_at": 0.0, "accepted": True, "op": 5}
-                driver._deliver("append", json.dumps(reply).encode())
+                driver._on_peer_response("append", json.dumps(reply).encode())
             assert replies.qsize() == at_once
             assert (await replies.get(), await replies.get()) == senders
 

@@ -25,7 +25,7 @@ from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.catalog import FAULTS
 from fakeserver.faults.settings import Seconds
 from fakeserver.page.snapshot import HOLDERS_PER_PAGE
-from fakeserver.page.updates import STREAMS_LIMIT, UNSENT_LIMIT, Stream
+from fakeserver.page.updates import MAX_STREAMS, MAX_UNSENT_MESSAGES, EventStream
 from fakeserver.runtime.clock import now_s
 from palclient import Client
 from palclient.models import Holder
@@ -202,15 +202,15 @@ def test_a_reset_is_sent_although_nothing_happens_after_it(triad: FakeTriad, pag
     # Twice: the first may be sent with the last events of the start.
     for _ in range(2):
         sent_ms = page.state["since_ms"]
-        triad._since_s = max(triad._since_s, now_s()) + 10
+        triad._last_reset_s = max(triad._last_reset_s, now_s()) + 10
         page.wait_for(partial(lambda old: page.state["since_ms"] > old + 1000, sent_ms))
 
 
 def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> None:
     """Streams are bounded: each has a thread."""
     with ExitStack() as stack:
-        pages = [stack.enter_context(closing(open_events(control))) for _ in range(STREAMS_LIMIT)]
-        assert [page.status for page in pages] == [200] * STREAMS_LIMIT
+        pages = [stack.enter_context(closing(open_events(control))) for _ in range(MAX_STREAMS)]
+        assert [page.status for page in pages] == [200] * MAX_STREAMS
         assert ask(control, "GET", "/control/events") == (
             503,
             {"status": 503, "detail": "Too many pages are open. Close one."},
@@ -226,8 +226,8 @@ def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> 
 
 def test_a_page_that_does_not_read_is_dropped() -> None:
     """The queue of a stream is bounded, and its thread ends."""
-    stream = Stream()
-    for _ in range(UNSENT_LIMIT):
+    stream = EventStream()
+    for _ in range(MAX_UNSENT_MESSAGES):
         stream.put(b"data")
     assert next(iter(stream)) == b"data"
     stream.put(b"data")

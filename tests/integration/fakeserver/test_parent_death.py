@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from fakeserver.backends.parent_death import Reaper, SpawnerThread
+from fakeserver.backends.parent_death import OrphanReaper, SpawnerThread
 from fakeserver.runtime.parent_link import watch_commands
 
 pytestmark = [
@@ -43,7 +43,7 @@ def test_the_parent_monitor_kills_only_the_remaining_nodes() -> None:
     """
     with idle_process() as frozen, idle_process() as running, idle_process() as removed:
         os.kill(frozen.pid, signal.SIGSTOP)
-        reaper = Reaper()
+        reaper = OrphanReaper()
         for process in (frozen, running, removed):
             reaper.add(process.pid)
         reaper.remove(removed.pid)
@@ -57,7 +57,7 @@ def test_commands_are_read_line_by_line_until_the_pipe_ends() -> None:
     reading, writing = os.pipe()
     lines: list[str] = []
     ended = threading.Event()
-    thread = watch_commands(reading, on_line=lines.append, on_end=ended.set)
+    thread = watch_commands(reading, on_line=lines.append, on_eof=ended.set)
     os.write(writing, b"stop\nst")
     os.write(writing, b"op\nunfinished")
     os.close(writing)

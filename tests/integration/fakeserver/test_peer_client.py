@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trustme
 
-from fakeserver.http.guard import PEER_LIMIT_BYTES
-from fakeserver.http.peer_client import HANDSHAKE_LIMIT_S, HEAD_LIMIT_BYTES, Link
-from fakeserver.http.ports import bound
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES
+from fakeserver.http.peer_client import HANDSHAKE_TIMEOUT_S, MAX_HEADER_BYTES, PeerClient
+from fakeserver.http.ports import bind_socket
 from fakeserver.http.resolver import PeerResolver
 from tests.support.event_loops import run_on
 
@@ -116,16 +116,16 @@ class Linked:
     ) -> None:
         self.renewed = 0
         self.replies: asyncio.Queue[bytes] = asyncio.Queue()
-        self.link = Link(
+        self.link = PeerClient(
             address,
             "heartbeat",
             resolver=PeerResolver(address[0]),
-            limit=limit,
+            max_queued=limit,
             timeout_s=timeout_s,
-            deliver=self._deliver,
-            when_forbidden=lambda _reason: self.forbidden.append(address),
-            doubt_s=doubt_s,
-            when_renewed=self._count_renewal,
+            on_response=self._deliver,
+            on_auth_failure=lambda _reason: self.forbidden.append(address),
+            stale_timeout_s=doubt_s,
+            on_reconnected=self._count_renewal,
             tls=tls,
         )
         self.forbidden: list[tuple[str, int]] = []
@@ -211,7 +211,7 @@ def test_a_message_is_sent_at_once() -> None:
             connection = link.link._connection
             assert connection is not None
             record = lambda request: sent.append(len(request))  # noqa: E731
-            connection.ask = record  # type: ignore[method-assign]
+            connection.send_request = record  # type: ignore[method-assign]
             link.send(b"second")
             assert len(sent) == 1
 
@@ -287,7 +287,7 @@ def test_a_silent_peer_is_abandoned_and_the_newest_heartbeat_is_sent() -> None:
         async with linked(peer, limit=1, timeout_s=SHORT_S) as link:
             for number in (b"1", b"2", b"3"):
                 link.send(number)
-            assert link.link.waiting == 1
+            assert link.link.queue_size == 1
             assert await link.next() == b"3"
 
     asyncio.run(main())
@@ -338,14 +338,14 @@ def test_an_older_connection_can_be_renewed(*, is_busy: bool) -> None:
 
     async def main() -> None:
         async with linked(peer) as link:
-            link.link.renew()
+            link.link.reconnect()
             link.send(b"1")
             await link.next()
             if not is_busy:
-                link.link.renew()
+                link.link.reconnect()
             link.send(b"2")
             if is_busy:
-                link.link.renew()
+                link.link.reconnect()
             assert await link.next() == b"2"
 
     asyncio.run(main())
@@ -354,7 +354,7 @@ def test_an_older_connection_can_be_renewed(*, is_busy: bool) -> None:
 
 def test_a_link_survives_a_peer_that_is_down() -> None:
     """T9: a refused connection is no error; the next message connects again."""
-    with bound("127.0.0.1", 0) as spare:
+    with bind_socket("127.0.0.1", 0) as spare:
         address = spare.getsockname()
 
     async def main() -> None:
@@ -393,10 +393,10 @@ def test_a_refused_message_has_no_reply_and_keeps_the_connection() -> None:
         pytest.param(b"HTTP/1.1 200 OK\r\n\r\n", id="no length"),
         pytest.param(b"220 mail ready\r\n\r\n", id="not HTTP"),
         pytest.param(
-            b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % (PEER_LIMIT_BYTES + 1),
+            b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % (MAX_PEER_MESSAGE_BYTES + 1),
             id="too large",
         ),
-        pytest.param(b"HTTP/1.1 200 OK\r\n" + b"x" * HEAD_LIMIT_BYTES, id="a head without end"),
+        pytest.param(b"HTTP/1.1 200 OK\r\n" + b"x" * MAX_HEADER_BYTES, id="a head without end"),
         pytest.param(reply(b"old") + b"x", id="more than a reply"),
     ],
 )
@@ -441,7 +441,7 @@ def test_messages_from_before_a_reset_get_no_reply() -> None:
         async with linked(peer) as link:
             link.send(b"old")
             link.send(b"in line")
-            link.link.forget()
+            link.link.discard_pending()
             link.send(b"new")
             assert await link.next() == b"new"
             assert link.replies.empty()
@@ -490,7 +490,7 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
 
 @pytest.mark.parametrize(
     "handshake_s, reply_s, is_answered",
-    [(2 * SHORT_S, 0, True), (2 * HANDSHAKE_LIMIT_S, 0, False), (0, 2 * SHORT_S, False)],
+    [(2 * SHORT_S, 0, True), (2 * HANDSHAKE_TIMEOUT_S, 0, False), (0, 2 * SHORT_S, False)],
 )
 def test_a_tls_handshake_has_a_time_limit_of_its_own(
     handshake_s: float, reply_s: float, *, is_answered: bool

@@ -25,7 +25,7 @@ import pytest
 
 import pytest_palclient
 from fakeserver import FakeTriad
-from fakeserver.fixtures.cache import CACHE_LIMIT, RETIRED_LIMIT, TriadCache
+from fakeserver.fixtures.cache import CACHE_LIMIT, MAX_RETIRED_TRIADS, TriadCache
 from palclient import Client
 from pytest_palclient import settings_of
 from tests.compat.releases import home
@@ -469,12 +469,12 @@ def test_an_older_process_prevents_reuse_unless_it_has_checked_in(cache, checks_
 @pytest.mark.real
 def test_retired_triads_are_bounded_and_keep_their_ports(cache):
     triads, finished = [], threading.Event()
-    for _ in range(RETIRED_LIMIT + 2):
+    for _ in range(MAX_RETIRED_TRIADS + 2):
         with cache.use(ONE_SEAT | {"in_process": True}, 1.0) as test:
             threading.Thread(target=finished.wait, args=(LIMIT_S,), daemon=True).start()
             triads.append(test.triad)
     finished.set()
-    assert [triad.is_open for triad in triads] == [False] + [True] * (RETIRED_LIMIT + 1)
+    assert [triad.is_open for triad in triads] == [False] + [True] * (MAX_RETIRED_TRIADS + 1)
     with socket.socket() as other, pytest.raises(OSError, match="in use"):
         other.bind((triads[0].primary.host, triads[0].primary.port))
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import httpx
 import pytest
 
-from fakeserver.backends.state_dirs import SERVERS, find_folder, note_servers
+from fakeserver.backends.state_dirs import SERVERS_FILE, find_state_dir, record_servers
 from tests.support.ports import free_ports
 from tests.support.processes import Child, wait_until
 
@@ -51,7 +51,7 @@ def test_borrowed_seats_survive_each_replacement_and_restart(tmp_path, way):
     with running(tmp_path, (2, 3, 4), port, way) as master:
         grant = master.put(f"/borrows/{uuid.uuid4()}", json=asked | {"for_s": 3600}).json()
     if way == "as released":
-        for path in tmp_path.rglob(SERVERS):
+        for path in tmp_path.rglob(SERVERS_FILE):
             path.unlink()
     for numbers in (5, 3, 4), (5, 3, 4), (5, 6, 4):
         with running(tmp_path, numbers, port, way) as master:
@@ -62,8 +62,8 @@ def test_borrowed_seats_survive_each_replacement_and_restart(tmp_path, way):
 def test_the_folder_of_another_triad_or_node_is_left_alone(tmp_path):
     """One server in common is not enough."""
     old, usual = tmp_path / "old" / "primary", tmp_path / "new" / "primary"
-    note_servers(old, "1@a", ["1@a", "1@b", "1@c"])
+    record_servers(old, "1@a", ["1@a", "1@b", "1@c"])
     (old / "ballot.json").touch()
-    assert find_folder(usual, "1@a", ["1@a", "1@b", "1@d"], None) == old
-    assert find_folder(usual, "1@a", ["1@a", "1@d", "1@e"], None) == usual
-    assert find_folder(usual, "1@d", ["1@d", "1@b", "1@c"], None) == usual
+    assert find_state_dir(usual, "1@a", ["1@a", "1@b", "1@d"], None) == old
+    assert find_state_dir(usual, "1@a", ["1@a", "1@d", "1@e"], None) == usual
+    assert find_state_dir(usual, "1@d", ["1@d", "1@b", "1@c"], None) == usual

@@ -6,7 +6,7 @@ import pytest
 
 import pytest_palclient
 from fakeserver import FakeTriad
-from fakeserver.fixtures.shell_settings import hide_mismatched
+from fakeserver.fixtures.shell_settings import hide_mismatched_variables
 from palclient import config
 
 pytestmark = pytest.mark.real
@@ -44,5 +44,5 @@ def test_only_settings_that_match_the_triad_stay(tmp_path, monkeypatch, tls):
         for suffix, value, stays in cases:
             name = f"PALCLIENT_{suffix}"
             monkeypatch.setenv(name, str(value))
-            hide_mismatched({name: str(value)}, triad, "ours")
+            hide_mismatched_variables({name: str(value)}, triad, "ours")
             assert (name in os.environ) is stays, (name, value)

@@ -23,7 +23,7 @@ import pytest
 from fakeserver import FakeNode, FakeTriad, FakeTriadError, NotServing
 from fakeserver.backends import launcher, subprocess_node
 from fakeserver.model.events import SaveBallot
-from fakeserver.runtime.storage import Storage
+from fakeserver.runtime.storage import NodeStorage
 from tests.support.fake_requests import (
     ASKED,
     LIMIT_S,
@@ -86,7 +86,7 @@ def test_the_primary_serves_first_although_it_starts_slowly(monkeypatch) -> None
     """Without a fork server each node starts an interpreter, which can outlast an election."""
     slow = "import sys, time\ntime.sleep(3 * (sys.argv[1] == 'primary'))\n"
     monkeypatch.setattr(launcher, "shared_fork_server", lambda: None)
-    monkeypatch.setattr(subprocess_node, "BOOT", slow + subprocess_node.BOOT)
+    monkeypatch.setattr(subprocess_node, "BOOTSTRAP_CODE", slow + subprocess_node.BOOTSTRAP_CODE)
     with FakeTriad(heartbeat_s=BRISK_S) as triad:
         triad.wait_until_serving(LIMIT_S)
         assert triad.journal.named("elected")[0].node == "primary"
@@ -328,7 +328,7 @@ def test_a_triad_restores_its_state(tmp_path: Path) -> None:
 def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -> None:
     """The error gives the reason, and no node is left running."""
     for role, cluster in (("primary", "ours"), ("tertiary", "theirs")):
-        Storage(tmp_path / role, cluster=cluster, boot="b", fsync=False).save_ballot(
+        NodeStorage(tmp_path / role, cluster=cluster, boot="b", fsync=False).save_ballot(
             SaveBallot(cluster=cluster, term=1, voted_for=None, incarnation=1)
         )
     triad = FakeTriad(features={"X": 5}, state_dir=tmp_path)

@@ -9,18 +9,18 @@ from uuid import UUID
 import pytest
 
 from fakeserver import FakeNode, FakeTriad
-from fakeserver.page.snapshot import holders
+from fakeserver.page.snapshot import read_holders_page
 from palclient import Client
 from palclient.cli import main
-from palserver.licensing.handlers.usage_report import PAGE_LIMIT
+from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from tests.support.fake_requests import ASKED, ask
 from tests.support.processes import STEADY_S
 
 pytestmark = pytest.mark.real
 
 LIMIT_S = 45.0
-HELD = PAGE_LIMIT + 100
-POOLS = {"SIM": 5, "CAD": 2 * PAGE_LIMIT, "X": 3}
+HELD = MAX_PAGE_ENTRIES + 100
+POOLS = {"SIM": 5, "CAD": 2 * MAX_PAGE_ENTRIES, "X": 3}
 
 
 def take(node: FakeNode, number: int, feature: str, count: int = 1) -> str:
@@ -50,7 +50,7 @@ def test_a_client_that_knows_no_pages_gets_all_pools_and_the_first_holders(
     """Protocol, Usage: all counts are right, and the answer is bounded."""
     _, body = ask(triad.primary, "GET", "/v1/usage")
     in_use = {pool["feature"]: (pool["in_use"], len(pool["holders"])) for pool in body["features"]}
-    assert in_use == {"SIM": (2, 1), "CAD": (HELD, PAGE_LIMIT - 1), "X": (0, 0)}
+    assert in_use == {"SIM": (2, 1), "CAD": (HELD, MAX_PAGE_ENTRIES - 1), "X": (0, 0)}
 
 
 def test_each_holder_is_listed_once(triad: FakeTriad, capsys: pytest.CaptureFixture[str]) -> None:
@@ -78,7 +78,7 @@ def test_the_page_shows_each_holder_of_a_later_pool(triad: FakeTriad) -> None:
     shown: list[int] = []
     after: str | None = ""
     while after is not None:
-        page = holders(triad, "CAD", after)
+        page = read_holders_page(triad, "CAD", after)
         shown += [each["holder"]["pid"] for each in page["holders"]]
         after = page["next"]
     assert shown == [number + 1 for number in range(HELD)]

@@ -9,27 +9,31 @@ from palclient.issuing import Server
 from palclient.licenses.file.server_lines import ServerLine
 from palserver.cli import main
 from palserver.config.split_brain import status_probe
-from palserver.config.split_brain.server_history import Line, ServerMemory, write_memory
+from palserver.config.split_brain.server_history import (
+    ServerHistory,
+    ServerIdentity,
+    write_server_history,
+)
 from palserver.triad.election import missing_servers
-from palserver.triad.election.roster import Presence, Roster
-from palserver.triad.monitoring.alerts import waiting_cause
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
+from palserver.triad.monitoring.alerts import explain_blocked_election
 from tests.support.console import Visitor
 from tests.support.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):
     """Return an `AbsentServers` that has asked the server ``old``."""
-    made = missing_servers.AbsentServers()
-    made.lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
+    made = missing_servers.MissingServerProber()
+    made.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
     made.features, made.has_tls = features, has_tls
-    asyncio.run(made.ask(["old"]))
+    asyncio.run(made.probe(["old"]))
     return made
 
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(missing_servers, "ANSWER_S", 30)
-    monkeypatch.setattr(status_probe, "ANSWER_S", 30)
+    monkeypatch.setattr(missing_servers, "PROBE_TIMEOUT_S", 30)
+    monkeypatch.setattr(status_probe, "PROBE_TIMEOUT_S", 30)
 
 
 @pytest.mark.parametrize("had_tls", [False, True])
@@ -38,12 +42,12 @@ def test_a_single_server_is_found_with_and_without_tls(server, tmp_path, had_tls
     pem = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(pem)
     server.start(*(["--tls-cert", pem] if had_tls else []))
-    assert asked(server.port, has_tls=had_tls).singles == {"old"}
+    assert asked(server.port, has_tls=had_tls).serving_standalone == {"old"}
     found = asked(server.port, has_tls=not had_tls)
-    assert found.singles == {"old"}
+    assert found.serving_standalone == {"old"}
     server.kill()
-    asyncio.run(found.ask(["old"]))
-    assert (found.singles, found.with_table) == (set(), {"old"})
+    asyncio.run(found.probe(["old"]))
+    assert (found.serving_standalone, found.previous_masters) == (set(), {"old"})
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
@@ -53,15 +57,19 @@ def test_on_a_default_port_it_must_serve_one_of_our_features(server, monkeypatch
     keys = server.license.with_name("keys")
     keys.write_text("0123456789abcdef")
     server.start(*(["--access-keys", keys] if has_keys else []))
-    assert asked(None).singles == {"old"}
-    assert asked(None, features=["G"]).with_table == set()
+    assert asked(None).serving_standalone == {"old"}
+    assert asked(None, features=["G"]).previous_masters == set()
 
 
 def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
     """Nothing proves that the answer is from the old server."""
     server.start()
-    own = Presence(server="new", name="", servers=["old", "new"], alphabetical=[], awaits=["old"])
-    said = waiting_cause(Roster(own=own), {"old": "27000@lic1"}, asked(server.port))
+    own = PublishedServerInfo(
+        server="new", name="", servers=["old", "new"], alphabetical=[], awaits=["old"]
+    )
+    said = explain_blocked_election(
+        ClusterState(local=own), {"old": "27000@lic1"}, asked(server.port)
+    )
     assert f"http://{HOST}:{server.port} has answered as {server.status()['node']}" in said
     assert "If that is not your server, correct the host" in said
 
@@ -69,8 +77,11 @@ def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
 def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
     server.start()
     found = asked(server.port)
-    assert (found.lone.names, found.lone_term) == ({"old": server.status()["node"]}, 1)
-    assert asked(server.port, features=["G"]).lone.names == {}
+    assert (found.standalone_tracker.servers, found.lone_term) == (
+        {"old": server.status()["node"]},
+        1,
+    )
+    assert asked(server.port, features=["G"]).standalone_tracker.servers == {}
 
 
 def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
@@ -78,7 +89,7 @@ def test_a_server_that_signs_is_identified_by_its_key(server, tmp_path):
     key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
     server.license.write_text(server.license.read_text().replace("\n", f" KEY={key}\n", 1))
     server.start("--server-key", tmp_path / "keys" / "server.pem")
-    [found] = asyncio.run(status_probe.ask_servers([server.servername], has_tls=False))
+    [found] = asyncio.run(status_probe.probe_servers([server.servername], has_tls=False))
     assert (found.hostid, found.key) == ("ANY", key)
 
 
@@ -88,10 +99,10 @@ def held(server, tmp_path):
     server.start()
     with PalServer(tmp_path / "held") as held:
         held.state.mkdir()
-        memory = ServerMemory(
-            lines=[Line(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
+        memory = ServerHistory(
+            lines=[ServerIdentity(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
         )
-        write_memory(held.state, memory)
+        write_server_history(held.state, memory)
         held.start().wait_for_log("still serves")
         yield held
 
@@ -100,8 +111,8 @@ def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypa
     """It answers no question about its usage."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [held.port])
     for found in asked(held.port), asked(None):
-        assert (found.holding_back, found.singles) == ({"old"}, set())
-    assert asked(None, features=["G"]).holding_back == set()
+        assert (found.blocked_standalone, found.serving_standalone) == ({"old"}, set())
+    assert asked(None, features=["G"]).blocked_standalone == set()
 
 
 def test_the_console_of_a_waiting_server_names_the_cause_once(held):

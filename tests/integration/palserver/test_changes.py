@@ -49,15 +49,17 @@ def command(capsys):
 
 @pytest.fixture
 def systemctl(tmp_path, monkeypatch):
-    monkeypatch.setattr(systemd, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
     monkeypatch.setattr(systemd, "_systemctl", stand_in := Mock())
     monkeypatch.setattr("sys.executable", "/bin/sh")
-    monkeypatch.setattr("palserver.install.systemd.own_command", lambda: ["/opt/palserver"])
+    monkeypatch.setattr(
+        "palserver.install.systemd.get_palserver_command", lambda: ["/opt/palserver"]
+    )
     return stand_in
 
 
 def unit():
-    return (systemd.UNITS / "palserver.service").read_text()
+    return (systemd.UNIT_DIR / "palserver.service").read_text()
 
 
 def write(server, name, text, mode=0o644):
@@ -133,7 +135,7 @@ def test_reread_takes_the_settings_file_as_check_does(server, command):
 def test_the_server_is_found_though_its_file_now_names_another_state_folder(
     server, command, monkeypatch
 ):
-    monkeypatch.setattr("palserver.cli.reread.used_state_dir", lambda: server.state)
+    monkeypatch.setattr("palserver.cli.reread.last_used_state_dir", lambda: server.state)
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
     server.start("--config", ini)
     ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
@@ -397,7 +399,9 @@ def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monke
     monkeypatch.setattr(windows_service, "make_private", Mock())
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
     with pytest.raises(PalError, match="earlier service is back"):
-        windows_service.execute(palserver.cli._parse(["service", "--install", f"--config={ini}"]))
+        windows_service.execute(
+            palserver.cli._parse_args(["service", "--install", f"--config={ini}"])
+        )
     assert "go: --ttl 50." in capsys.readouterr().err
     new, back = services.configure.call_args_list
     assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state}")

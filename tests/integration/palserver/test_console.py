@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from palclient import cli
-from palserver.console.page_request import with_code
+from palserver.console.page_request import render_inline_code
 from palserver.web import app
 from tests.support.console import Visitor, hidden, set_password, words
 from tests.support.servers import DAY_S, new_id
@@ -49,7 +49,7 @@ def test_an_application_without_a_version_is_shown_by_its_name_alone(server):
 
 
 def test_commands_in_messages_become_code_and_all_text_is_escaped():
-    assert with_code("<b> `a <i>` it`s") == "&lt;b&gt; <code>a &lt;i&gt;</code> it`s"
+    assert render_inline_code("<b> `a <i>` it`s") == "&lt;b&gt; <code>a &lt;i&gt;</code> it`s"
 
 
 def test_a_single_feature_without_holders_is_shown_with_no_hint_of_more(server):
@@ -275,5 +275,7 @@ def test_a_page_is_charged_for_all_its_work_and_not_for_waiting(monkeypatch):
     account = SimpleNamespace(note_cost=costs_s.append)
     shares = SimpleNamespace(account=lambda *_: account)
     scheduler = SimpleNamespace(shares=shares, take_turn=lambda _: asyncio.sleep(0, result=True))
-    asyncio.run(app.in_turn(page, None, None, scheduler)({"client": ("::1", 1)}, None, None))
-    assert costs_s == [pytest.approx(0.3 + app.WAIT_COST_LIMIT_S)]
+    asyncio.run(
+        app.with_fair_scheduling(page, None, None, scheduler)({"client": ("::1", 1)}, None, None)
+    )
+    assert costs_s == [pytest.approx(0.3 + app.MAX_CHARGED_WAIT_S)]

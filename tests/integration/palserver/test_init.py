@@ -12,7 +12,7 @@ from palclient import ConfigError, PalError, checkout
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.machine import EthernetHostId, machine_ids
 from palserver.cli import init, main
-from palserver.config.files.loader import read_files, with_defaults
+from palserver.config.files.loader import fill_derived_settings, load_files
 from palserver.config.host import machine
 from palserver.config.settings import Settings
 from palserver.install import account, systemd
@@ -111,7 +111,7 @@ def test_another_key_beside_the_license_is_not_used(server, is_damaged):
     key = order(server)
     key.unlink()
     key.write_text("text") if is_damaged else PublisherKey.generate().save(key)
-    files = read_files(Settings(license=server.license, state_dir=server.state))
+    files = load_files(Settings(license=server.license, state_dir=server.state))
     assert files.signer is None
     assert "put the server.pem of that key" in files.alerts[0].text
 
@@ -135,15 +135,15 @@ def test_the_own_name_of_debian_means_all_addresses(server, monkeypatch, name, a
     given = {flag: values[flag] for flag in flags}
     settings = Settings(license=server.license.parent, state_dir=server.state, **given)
     listen = {"lic1": "0.0.0.0", "lic4": "lic4"}.get(name)  # noqa: S104 - nothing is bound
-    assert with_defaults(settings, read_files(settings)).listen == listen
+    assert fill_derived_settings(settings, load_files(settings)).listen == listen
 
 
 @pytest.fixture
 def units(tmp_path_factory, monkeypatch):
     """The folder of the units; systemctl is a stand-in."""
-    monkeypatch.setattr(systemd, "UNITS", tmp_path_factory.mktemp("units"))
+    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path_factory.mktemp("units"))
     monkeypatch.setattr(systemd, "_systemctl", lambda *_: None)
-    return systemd.UNITS
+    return systemd.UNIT_DIR
 
 
 @needs_root

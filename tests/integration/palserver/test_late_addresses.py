@@ -8,7 +8,7 @@ import pytest
 
 from palserver.config.host import address_monitor, machine
 from palserver.config.settings import Settings
-from palserver.process import Server
+from palserver.process import LicenseServer
 from tests.support.etcd.cluster import free_port
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.servers import HOST, Wire
@@ -23,7 +23,7 @@ def addresses(monkeypatch):
     """What the name ``lic1`` stands for at the moment."""
     found = []
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _host: list(found))
-    monkeypatch.setattr(address_monitor, "SOON_S", 0.05)
+    monkeypatch.setattr(address_monitor, "FAST_POLL_INTERVAL_S", 0.05)
     return found
 
 
@@ -35,7 +35,7 @@ def service(folder):
     lines += [f"FEATURE F v{port} 1.0 permanent 5 SIGN=0123ABCD", ""]
     (folder / "license.dat").write_text("\n".join(lines))
     settings = Settings(license=folder / "license.dat", state_dir=folder / "state")
-    server = Server(settings, ready.set, waits_for_address=True)
+    server = LicenseServer(settings, ready.set, wait_for_address=True)
     thread = threading.Thread(target=server.run)
     thread.start()
     try:

@@ -12,7 +12,7 @@ import trustme
 from starlette.requests import Request
 
 from palserver import clock
-from palserver.console.login import DIRECT, Throttle, is_direct
+from palserver.console.login import LOCAL_CLIENT, LoginThrottle, is_local_request
 from tests.support.console import PASSWORD, Visitor, hidden, set_password, words
 from tests.support.processes import LIMIT_S
 from tests.support.servers import HOST
@@ -105,7 +105,7 @@ def test_without_tls_only_a_direct_visitor_logs_in(server, admin):
 )
 def test_another_machine_is_not_direct_though_it_asks_for_localhost(address, is_local):
     scope = {"type": "http", "client": (address, 50000), "headers": [(b"host", b"localhost")]}
-    assert is_direct(Request(scope)) == is_local
+    assert is_local_request(Request(scope)) == is_local
 
 
 @pytest.mark.usefixtures("admin")
@@ -165,14 +165,14 @@ def test_wrong_passwords_are_slowed_also_when_sent_at_once(server, admin):
 
 
 def test_the_waits_grow_and_many_addresses_do_not_lock_out_the_server_itself(monkeypatch):
-    now, throttle, waits = [0.0], Throttle(), []
+    now, throttle, waits = [0.0], LoginThrottle(), []
     monkeypatch.setattr(clock, "elapsed_s", lambda: now[0])
     for _ in range(22):
-        waits.append(throttle.admit("192.0.2.7"))
+        waits.append(throttle.try_attempt("192.0.2.7"))
         now[0] += waits[-1]
     assert list(filter(None, waits)) == [15, 30, 60, 120, 240, 480, 900, 900, 900]
-    assert sum(not throttle.admit(f"2001:db8::{n}") for n in range(100)) == 30
-    assert throttle.admit(DIRECT) == 0
+    assert sum(not throttle.try_attempt(f"2001:db8::{n}") for n in range(100)) == 30
+    assert throttle.try_attempt(LOCAL_CLIENT) == 0
 
 
 def test_two_tunnels_on_localhost_have_a_cookie_each(server):

@@ -16,12 +16,12 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, write_key
 from palserver import cli as server_cli
 from palserver.cli import run
-from palserver.config.files.loader import read_files
+from palserver.config.files.loader import load_files
 from palserver.config.host import machine
 from palserver.config.settings import Settings
-from palserver.process import Server
+from palserver.process import LicenseServer
 from palserver.state_dir.admin_channel import send_command
-from palserver.store.seat_file import SeatFile
+from palserver.store.seat_file import SeatDatabase
 from tests.support.licenses import signed
 from tests.support.privileges import as_nobody, open_folder
 from tests.support.processes import LIMIT_S, wait_until
@@ -291,9 +291,14 @@ def test_no_flag_drops_a_file_in_silence(server, lint, tmp_path):
     assert "first.opt is ignored" in lint(server.license, *flags)[1]
     assert "first.opt is ignored" in warnings(server.start(*flags))
     words = list(map(str, ["--license", server.license, "--license", tmp_path, *flags]))
-    settings = run.settings_of(server_cli._parse(["run", *words, "--state-dir", str(tmp_path)]))
+    settings = run.load_settings(
+        server_cli._parse_args(["run", *words, "--state-dir", str(tmp_path)])
+    )
     assert (len(settings.licenses), settings.options) == (2, second)
-    assert run.settings_of(server_cli._parse(["run", *run.flags_of(settings)])) == settings
+    assert (
+        run.load_settings(server_cli._parse_args(["run", *run.settings_to_flags(settings)]))
+        == settings
+    )
 
 
 def test_a_missing_server_key_and_a_missing_signature_are_lasting_warnings(server):
@@ -319,9 +324,9 @@ def test_a_name_that_leads_to_loopback_is_warned_of(server, monkeypatch, host, w
     """Debian gives a machine's own name the address 127.0.1.1."""
     monkeypatch.setattr(socket, "gethostname", lambda: "lic1")
     server.license.write_text(server.license.read_text().replace(HOST, host))
-    line = read_files(Settings(license=server.license, state_dir=server.state)).server
-    assert bool(machine.listen_alerts(line, wanted, ["127.0.1.1"])) == is_warned
-    assert not machine.listen_alerts(line, wanted, ["127.0.1.1", "192.0.2.7"])
+    line = load_files(Settings(license=server.license, state_dir=server.state)).server
+    assert bool(machine.check_loopback_only(line, wanted, ["127.0.1.1"])) == is_warned
+    assert not machine.check_loopback_only(line, wanted, ["127.0.1.1", "192.0.2.7"])
 
 
 def test_the_status_shows_that_only_loopback_is_served(server):
@@ -338,9 +343,9 @@ def test_a_restore_by_root_names_the_owner(server):
         pytest.skip("needs root")
     with open_folder() as folder:
         (folder / "license.dat").write_text(server.license.read_text())
-        SeatFile(folder).close()
-        inside = Server(Settings(license=folder / "license.dat", state_dir=folder))
-        read_files(inside._settings)  # imports what nobody may not read
+        SeatDatabase(folder).close()
+        inside = LicenseServer(Settings(license=folder / "license.dat", state_dir=folder))
+        load_files(inside._settings)  # imports what nobody may not read
         with as_nobody(), pytest.raises(ConfigError, match=r"seats\.db belongs to root") as caught:
             inside.run()
     assert "space" not in str(caught.value)

@@ -37,13 +37,13 @@ def test_seats_are_granted_while_standard_error_is_full(server):
 
 def test_lines_that_were_left_out_are_counted(monkeypatch):
     """The others keep their order."""
-    monkeypatch.setattr(stderr_writer, "LIMIT_CHARACTERS", 10_000)
-    monkeypatch.setattr(stderr_writer, "CLOSING_S", LIMIT_S)
+    monkeypatch.setattr(stderr_writer, "MAX_BUFFERED_CHARS", 10_000)
+    monkeypatch.setattr(stderr_writer, "CLOSE_TIMEOUT_S", LIMIT_S)
     lines = [f"{number:06} {'é' * 99}\n" for number in range(2_000)]
     seen = []
     ends = os.pipe()
     with open(ends[0], encoding="utf-8") as reader, open(ends[1], "w", encoding="utf-8") as writer:
-        output = stderr_writer.StandardError(writer)
+        output = stderr_writer.StderrWriter(writer)
         for line in lines:
             output.write(line)
         reading = threading.Thread(target=lambda: [seen.append(line) for line in reader])
@@ -51,7 +51,7 @@ def test_lines_that_were_left_out_are_counted(monkeypatch):
         try:
             wait_until(lambda: any("left out" in line for line in seen), "the count")
             # Until its thread is back from that write, a further line would be left out too.
-            wait_until(lambda: not output._characters, "the end of the write")
+            wait_until(lambda: not output._buffered_chars, "the end of the write")
             output.write("last\n")
         finally:
             output.close()

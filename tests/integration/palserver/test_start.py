@@ -20,7 +20,7 @@ from palserver import cli as server_cli
 from palserver.config.host import machine
 from palserver.config.settings import Settings
 from palserver.install import systemd
-from palserver.process import Server
+from palserver.process import LicenseServer
 from palserver.state_dir import directory
 from tests.support.processes import LIMIT_S
 from tests.support.servers import HOST, PalServer, palserver
@@ -65,7 +65,7 @@ def test_the_defaults_are_safe(server):
 def test_it_runs_on_a_thread_and_another_one_stops_it(server):
     """A Windows service does this."""
     ready = threading.Event()
-    inside = Server(Settings(license=server.license, state_dir=server.state), ready.set)
+    inside = LicenseServer(Settings(license=server.license, state_dir=server.state), ready.set)
     with ThreadPoolExecutor() as pool:
         running = pool.submit(inside.run)
         try:
@@ -218,7 +218,7 @@ def test_commands_find_the_service_after_a_trial(server, tmp_path, monkeypatch, 
     with PalServer(tmp_path / "trial") as trial:
         trial.start()
     monkeypatch.setattr(directory, "find_state_directory", lambda _: trial.state)
-    monkeypatch.setattr(directory, "SERVICE_FOLDER", server.state)
+    monkeypatch.setattr(directory, "SERVICE_STATE_DIR", server.state)
     server.start()
     assert server_cli.main(["reread"]) == 0
     assert str(server.license) in capsys.readouterr().out
@@ -252,7 +252,7 @@ def test_systemd_is_told_when_it_serves(server, monkeypatch):
 def test_only_its_own_unit_is_installed_and_removed(server, tmp_path, monkeypatch):
     """systemctl is a stand-in."""
     calls = []
-    monkeypatch.setattr(systemd, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)
     monkeypatch.setattr(systemd, "_systemctl", lambda *words: calls.append(words[0]))
     assert server_cli.main(["service", "--install", "--license", str(server.license)]) == 0
     assert str(server.license) in (tmp_path / "palserver.service").read_text()
@@ -282,7 +282,7 @@ def test_a_server_whose_name_has_both_families_warns_of_rules_for_one(server, mo
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: [HOST, "::1"])
     server.options.write_text("EXCLUDE F INTERNET 10.7.0.*")
     ready = threading.Event()
-    inside = Server(Settings(license=server.license, state_dir=server.state), ready.set)
+    inside = LicenseServer(Settings(license=server.license, state_dir=server.state), ready.set)
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(inside.run)
         try:

@@ -6,7 +6,7 @@ import pytest
 
 from palclient.errors import ConfigError
 from palserver.state_dir import directory
-from palserver.state_dir.directory import claim_folder
+from palserver.state_dir.directory import lock_state_dir
 from tests.support.systems import windows_only
 
 pytestmark = windows_only
@@ -21,7 +21,7 @@ STRANGER = "S-1-5-21-1-2-3-1005"
 def foreign(monkeypatch, tmp_path):
     """The paths of another user. To make real ones, a test would need a second account."""
     paths, read, take = set(), access_lists.read_owner_sid, access_lists.take_ownership
-    monkeypatch.setattr(directory, "SERVICE_FOLDER", tmp_path / "palserver" / "palserver")
+    monkeypatch.setattr(directory, "SERVICE_STATE_DIR", tmp_path / "palserver" / "palserver")
     monkeypatch.setattr(
         access_lists, "read_owner_sid", lambda path: STRANGER if path in paths else read(path)
     )
@@ -43,18 +43,18 @@ def test_an_empty_folder_is_taken_over(tmp_path, foreign, made):
     """Also the one above those of the services."""
     (tmp_path / made).mkdir(parents=True)
     foreign.add(str(tmp_path / made))
-    with claim_folder(tmp_path / made if made == "elsewhere" else directory.SERVICE_FOLDER):
+    with lock_state_dir(tmp_path / made if made == "elsewhere" else directory.SERVICE_STATE_DIR):
         assert not foreign
 
 
 @pytest.mark.parametrize("name", ["", "seats.db"])
 def test_what_another_user_has_put_into_the_folder_of_a_service_is_refused(foreign, name):
     """It may be forged."""
-    folder = directory.SERVICE_FOLDER
+    folder = directory.SERVICE_STATE_DIR
     folder.mkdir(parents=True)
     (folder / "seats.db").touch()
     foreign.add(str(folder / name))
-    with pytest.raises(ConfigError, match="belongs to another user"), claim_folder(folder):
+    with pytest.raises(ConfigError, match="belongs to another user"), lock_state_dir(folder):
         pass
 
 
@@ -66,5 +66,5 @@ def test_a_folder_that_cannot_be_taken_over_is_refused(tmp_path, foreign, monkey
 
     monkeypatch.setattr(access_lists, "take_ownership", refuse)
     foreign.add(str(tmp_path))
-    with pytest.raises(ConfigError, match="takeown"), claim_folder(tmp_path):
+    with pytest.raises(ConfigError, match="takeown"), lock_state_dir(tmp_path):
         pass

@@ -27,7 +27,7 @@ def server(tmp_path):
 def test_both_ports_outlive_connections_that_are_reset(server):
     """A port scanner resets them before they are accepted; a client that dies, in a request."""
     server.start()
-    admin_port = json.loads((server.state / admin_channel.NAME).read_bytes())["port"]
+    admin_port = json.loads((server.state / admin_channel.ADMIN_FILE).read_bytes())["port"]
     for port in (server.port, admin_port):
         for sent in (b"", b"GET /v1/sta", b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n"):
             for _ in range(15):
@@ -45,7 +45,7 @@ def test_the_state_is_private_in_a_folder_that_is_not(server):
     assert server.start().take().status == 201
     assert server.command("report").returncode == 0
     names = {path.name for path in server.state.iterdir()} - {"notes.txt"}
-    assert {"seats.db", admin_channel.NAME} <= names
+    assert {"seats.db", admin_channel.ADMIN_FILE} <= names
     assert [name for name in names if not is_private(server.state / name)] == []
 
 

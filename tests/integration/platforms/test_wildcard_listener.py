@@ -38,7 +38,7 @@ def candidates(monkeypatch):
 
 
 def test_the_fake_skips_the_port(candidates):
-    with ports.first_free(HOST) as bound:
+    with ports.bind_default_port(HOST) as bound:
         assert bound.getsockname()[1] == candidates[1]
 
 
@@ -49,7 +49,7 @@ def test_palserver_keeps_the_port_and_warns(candidates, index, is_explicit):
         f"SERVER {HOST} ANY {port if is_explicit else ''}\n".encode()
     ).servers
     alerts = []
-    [listener] = machine.listen(server, None, alerts)
+    [listener] = machine.open_listeners(server, None, alerts)
     with listener:
         assert listener.getsockname()[1] == port
     assert (f"Port {port} is also used" in str(alerts)) == (index == 0)

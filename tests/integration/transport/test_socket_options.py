@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from fakeserver.http.ports import bound
+from fakeserver.http.ports import bind_socket
 from palclient import Client
 from tests.support import faulty_servers
 from tests.support.stub_master import CannedMaster
@@ -21,7 +21,7 @@ def test_sockets_work_without_times_for_keep_alive(monkeypatch: pytest.MonkeyPat
             raise OSError(errno.ENOPROTOOPT, "Protocol not available")
 
     monkeypatch.setattr(socket.socket, "setsockopt", refuse)
-    bound("127.0.0.1", 0).close()
+    bind_socket("127.0.0.1", 0).close()
     with (
         faulty_servers.Server(CannedMaster()) as server,
         Client(f"{server.port}@127.0.0.1") as client,

@@ -18,7 +18,7 @@ import pytest
 from fakeserver.model import events as server_events
 from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
-from fakeserver.node.node import Node
+from fakeserver.node.node import NodeStateMachine
 from palclient.core import protocol, reports
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse
@@ -267,9 +267,9 @@ def test_the_clients_requests_conform_to_the_document(
     """protocol.md, The calls: the client's requests are valid, and the fake server parses them."""
     encoded = protocol.encode(request_, parking)
     assert not request_misfits(encoded)
-    assert len(encoded.body) <= server_wire.REQUEST_LIMIT_BYTES
+    assert len(encoded.body) <= server_wire.MAX_REQUEST_BYTES
     headers = [(name.lower().encode(), value.encode()) for name, value in encoded.headers]
-    call = server_wire.read_call(
+    call = server_wire.decode_request(
         method=encoded.method, path=encoded.target, headers=headers, body=encoded.body
     )
     assert (call.park_s, call.after_term) == (
@@ -496,7 +496,7 @@ def _read(
     method: str = "PUT",
     headers: tuple[tuple[bytes, bytes], ...] = (),
 ) -> server_events.ClientCall:
-    return server_wire.read_call(
+    return server_wire.decode_request(
         method=method,
         path=target,
         headers=headers,
@@ -602,7 +602,7 @@ def test_both_parse_preferences_equally(preference: str, is_allowed: bool) -> No
 def test_the_fake_servers_problems_match_the_table(name: str) -> None:
     """protocol.md, Problems."""
     statuses, code = problem_table()[name]
-    reply = problems.problem(name)
+    reply = problems.problem_response(name)
     assert reply.status in statuses
     assert reply.body["code"] == code
     assert not misfits("/components/schemas/Problem", {**SIGNED, **reply.body})
@@ -628,7 +628,7 @@ def test_an_unknown_call_is_a_bad_request() -> None:
 
 def test_an_oversized_body_is_refused_with_the_documented_problem() -> None:
     """protocol.md, Problems, and The calls: 64 KiB."""
-    refused = server_wire.too_large(server_wire.REQUEST_LIMIT_BYTES)
+    refused = server_wire.body_too_large_error(server_wire.MAX_REQUEST_BYTES)
     statuses, code = problem_table()["too-large"]
     assert refused.status in statuses
     assert refused.body()["code"] == code
@@ -643,11 +643,13 @@ def test_an_oversized_body_is_refused_with_the_documented_problem() -> None:
 
 def test_the_retry_after_header_is_the_body_value_rounded_up() -> None:
     """protocol.md, Problems: the header is present whenever the member is."""
-    reply = problems.problem("seats-taken", retry_after_s=1.2)
+    reply = problems.problem_response("seats-taken", retry_after_s=1.2)
     written = server_wire.write_reply(reply.status, {**SIGNED, **reply.body})
     assert dict(written.headers)[b"retry-after"] == b"2"
     assert b"retry-after" not in dict(
-        server_wire.write_reply(409, {**SIGNED, **problems.problem("seats-taken").body}).headers
+        server_wire.write_reply(
+            409, {**SIGNED, **problems.problem_response("seats-taken").body}
+        ).headers
     )
 
 
@@ -663,7 +665,9 @@ class Triad:
         self.answers: dict[int, server_events.Answer] = {}
         self._tokens = 0
         self.nodes = {
-            role: Node(self._config(role, features), server_events.DiskImage(), self.now)
+            role: NodeStateMachine(
+                self._config(role, features), server_events.DiskImage(), self.now
+            )
             for role in ServerRole
         }
 
@@ -691,7 +695,7 @@ class Triad:
     def call(self, role: ServerRole, request: HttpRequest) -> int:
         """Send a client's request; return the token of its answer."""
         headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
-        call = server_wire.read_call(
+        call = server_wire.decode_request(
             method=request.method, path=request.target, headers=headers, body=request.body
         )
         self._tokens += 1

@@ -36,14 +36,14 @@ def events(monkeypatch):
 
 def make_older(desk, monkeypatch):
     """Let the server neither replace seats, nor tell who may borrow and share them."""
-    grant_body = checkouts.grant_body
+    grant_body = checkouts.build_grant_body
 
     def older_body(*arguments, **keywords):
         body = grant_body(*arguments, **keywords)
         return {name: body[name] for name in body.keys() - {"shared_by", "borrow_limit_s"}}
 
     desk.ignore_replaces()
-    monkeypatch.setattr(checkouts, "grant_body", older_body)
+    monkeypatch.setattr(checkouts, "build_grant_body", older_body)
 
 
 def set_clock_back(desk, monkeypatch, by_s):

@@ -2,10 +2,10 @@
 
 from base64 import b64decode
 
-from palserver.model.seats import FRESH
-from palserver.triad.election.session import MASTER
-from palserver.triad.replication.lineage import TABLE
-from palserver.triad.replication.rows import HELD, StoredTable
+from palserver.model.seats import INITIAL_VERSION
+from palserver.triad.election.session import MASTER_KEY
+from palserver.triad.replication.lineage import TABLE_PREFIX
+from palserver.triad.replication.rows import HELD_PREFIX, SeatTableCache
 from tests.simulation.etcd_triad.faults import PREFIX
 from tests.simulation.fake_triad import checks
 
@@ -33,17 +33,17 @@ class TriadChecks(checks.Checks):
                 if wall_s < each.until and not each.explain_unusable(client.owner, wall_s, None)
             ]
             for key in (*leases, *loans):
-                if not server.table.holding(key):
+                if not server.table.first_seat(key):
                     self.fail("lost grant", f"{server.name} begins a term without {key}")
             for key in leases:
-                seat, heard_s = server.table.holding(key), client.records[key].ttl_s
+                seat, heard_s = server.table.first_seat(key), client.records[key].ttl_s
                 if seat and seat.grant.ttl_s < heard_s:
                     self.fail("unstored ttl", f"{key} has {seat.grant.ttl_s} s, not {heard_s} s")
 
     def on_write(self, etcd, sender, events):
         """Check who changes seats."""
-        if sender and any(key.startswith((PREFIX + HELD).encode()) for key, _ in events):
-            pair = etcd.state.pairs.get((PREFIX + MASTER).encode(), {"value": ""})
+        if sender and any(key.startswith((PREFIX + HELD_PREFIX).encode()) for key, _ in events):
+            pair = etcd.state.pairs.get((PREFIX + MASTER_KEY).encode(), {"value": ""})
             (server,) = [each for each in self.nodes if each.name == sender]
             if not b64decode(pair["value"]).decode().startswith(f"{server.port}@"):
                 self.fail("unfenced", f"a write of {sender} has happened")
@@ -53,23 +53,25 @@ class TriadChecks(checks.Checks):
         rows = {
             key.decode().removeprefix(PREFIX): b64decode(pair["value"])
             for key, pair in etcd.state.pairs.items()
-            if key.startswith((PREFIX + TABLE).encode())
+            if key.startswith((PREFIX + TABLE_PREFIX).encode())
         }
         for server in self.nodes:
             store = server.node.store
-            copied, stored = store._copy.rows(), store._replica.stored
-            if stored and copied.get(TABLE + "mark") == rows.get(TABLE + "mark"):
+            copied, stored = store._local_copy.rows(), store._replica.cache
+            if stored and copied.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
                 wanted = _seats(_table_of(rows))
                 if not _seats(stored.table) == _seats(_table_of(copied)) == wanted:
                     self.fail("copies differ", f"{server.name} has not {wanted}")
 
 
 def _table_of(rows):
-    stored = StoredTable()
-    stored.read(rows, FRESH, 0.0)
+    stored = SeatTableCache()
+    stored.apply_rows(rows, INITIAL_VERSION, 0.0)
     return stored.table
 
 
 def _seats(table):
-    ids = [seat.grant.id for seat in table.held()]
-    return {key: sorted((seat.feature, seat.index) for seat in table.seats_of(key)) for key in ids}
+    ids = [seat.grant.id for seat in table.held_checkouts()]
+    return {
+        key: sorted((seat.feature, seat.index) for seat in table.seats_held_by(key)) for key in ids
+    }

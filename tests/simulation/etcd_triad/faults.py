@@ -5,7 +5,7 @@
 
 from functools import partial
 
-from palserver.triad.election.session import MASTER
+from palserver.triad.election.session import MASTER_KEY
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.fake_triad.history import FAULTS as OF_THE_FAKE
 
@@ -92,7 +92,7 @@ def crowd(history, rolls):
     more_s = history.profile.grown_ttl_s - history.ttl_s
     for server, roll in zip(history.nodes, rolls, strict=False):
         if server.node:
-            server.node.growing_ttl.grown_s = history.ttl_s + more_s * min(1, 1.5 * roll)
+            server.node.adaptive_ttl.extended_ttl_s = history.ttl_s + more_s * min(1, 1.5 * roll)
     return _lasting
 
 
@@ -155,7 +155,7 @@ def revoke_early(history, rolls):
     if rolls[0] < 0.5:
         for lease in list(state.leases):
             state.execute("lease/revoke", {"ID": lease})
-    elif pair := state.pairs.get((PREFIX + MASTER).encode()):
+    elif pair := state.pairs.get((PREFIX + MASTER_KEY).encode()):
         state.execute("kv/txn", {"success": [{"request_delete_range": {"key": pair["key"]}}]})
     return _lasting
 

@@ -79,8 +79,8 @@ def _isolated(world, seed):
     )
     with (
         patch("secrets.token_hex", lambda size: tokens.randbytes(size).hex()),
-        patch("palserver.node.node.TICK_S", TICK_S),
-        patch("palserver.triad.etcd.client.Gateway", lambda _tls: None),
+        patch("palserver.node.node.TICK_INTERVAL_S", TICK_S),
+        patch("palserver.triad.etcd.client.GatewayTransport", lambda _tls: None),
         patch.multiple(log, handlers=[handler], propagate=False, disabled=world.trace is None),
     ):
         yield
@@ -170,7 +170,7 @@ class TriadHistory(History):
 
     def _is_writing(self):
         return any(
-            each.may_serve and each.node.store._replica._in_use.locked() for each in self.nodes
+            each.may_serve and each.node.store._replica._lock.locked() for each in self.nodes
         )
 
     def _has_settled(self):
@@ -183,7 +183,7 @@ class TriadHistory(History):
         if sorted(states) != ["master", "standby", "standby"]:
             return False
         master = self.nodes[[each.may_serve for each in self.nodes].index(True)]
-        kept_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held())])
+        kept_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held_checkouts())])
         return self.world.now > self.checks.term_began_at + 1.05 * kept_s
 
     def _take_snapshot(self):

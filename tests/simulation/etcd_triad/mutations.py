@@ -8,10 +8,10 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from palserver.licensing import service
-from palserver.triad.election.elector import Election
-from palserver.triad.election.session import MASTER, EtcdSession
+from palserver.triad.election.elector import MasterElector
+from palserver.triad.election.session import MASTER_KEY, EtcdSession
 from palserver.triad.replication import replica
-from palserver.triad.replication.lineage import LAST_WRITE
+from palserver.triad.replication.lineage import LAST_WRITE_KEY
 from tests.simulation.etcd_triad.history import play
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.servers import VirtualServer
@@ -27,15 +27,15 @@ class Mutation(NamedTuple):
 
 
 async def _commit_unfenced(self, rows, _last, _fence):
-    answer = await self._etcd.transact([self._etcd.put(*row) for row in rows.items()])
-    self._revision = replica.revision_of(answer)
+    answer = await self._etcd.transact([self._etcd.put_op(*row) for row in rows.items()])
+    self._last_read_revision = replica.get_revision(answer)
 
 
 def _trusts_the_watch(_lineage, changes):
     write_ids = [
-        replica.lineage_of({LAST_WRITE: each}).last_write
+        replica.parse_lineage({LAST_WRITE_KEY: each}).last_write
         for each in changes
-        if each.key == LAST_WRITE
+        if each.key == LAST_WRITE_KEY
     ]
     return bool(write_ids) and all(
         write_id.token and not write_id.is_repair for write_id in write_ids
@@ -48,7 +48,7 @@ def _stands_still_in_sleep(server):
 
 def _renewing(**changes):
     """Return `decide_renewal`, with these changes to a decision that writes."""
-    renew = service.decide_renewal
+    renew = service.handle_renewal
 
     def changed(*arguments):
         decision = renew(*arguments)
@@ -63,25 +63,31 @@ def _without(owner, name, replacement):
 
 MUTATIONS = {
     "the fencing of writes": Mutation(
-        "writes", _without(replica.Replica, "_commit", _commit_unfenced)
+        "writes", _without(replica.SeatTableReplica, "_commit", _commit_unfenced)
     ),
     "the check for gaps in a watch": Mutation(
-        "watches", _without(replica, "_continues", _trusts_the_watch)
+        "watches", _without(replica, "_can_apply_incrementally", _trusts_the_watch)
     ),
     "the record of a longer ttl": Mutation(
-        "crowds", _without(service, "decide_renewal", _renewing(records=(), needs_op=0))
+        "crowds", _without(service, "handle_renewal", _renewing(records=(), needs_op=0))
     ),
     "the wait for that record": Mutation(
-        "crowds", _without(service, "decide_renewal", _renewing(needs_op=0))
+        "crowds", _without(service, "handle_renewal", _renewing(needs_op=0))
     ),
     "the master's own deadline": Mutation(
-        "pauses", _without(Election, "is_master", property(lambda self: self.fence is not None))
+        "pauses",
+        _without(
+            MasterElector, "is_master", property(lambda self: self.fencing_condition is not None)
+        ),
     ),
     "a clock that counts sleep": Mutation(
         "pauses", _without(VirtualServer, "elapsed_s", _stands_still_in_sleep)
     ),
     "the wait after a master key went early": Mutation(
-        "pauses", _without(EtcdSession, "is_vacant", lambda self, _: MASTER not in self.entries)
+        "pauses",
+        _without(
+            EtcdSession, "is_takeover_safe", lambda self, _: MASTER_KEY not in self.parse_entries
+        ),
     ),
 }
 

@@ -111,7 +111,9 @@ class VirtualServer:
         if self.node is None:
             self.world.record(self.name, "starts")
             self.loop, self._is_stopping = VirtualLoop(self.world, self.clock), False
-            self.loop.context.run(clock.CURRENT.set, clock.Clock(self.wall_s, self.elapsed_s))
+            self.loop.context.run(
+                clock.CLOCK_OVERRIDE.set, clock.Clock(self.wall_s, self.elapsed_s)
+            )
             self.loop.enter(self._open_node)
             self.loop.start(self._serve())
         elif self._is_stopping:
@@ -121,21 +123,19 @@ class VirtualServer:
         is_triad = self.license.count("SERVER") == 3
         settings = self._settings if is_triad else replace(self._settings, etcd=None, node=None)
         if (key := (settings, self.license)) not in _files:
-            _files[key] = process.read_site(settings)
-        node, self.admin = process._open_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
+            _files[key] = process.load_server_files(settings)
+        node, self.admin = process._create_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
         if is_triad:
             node.store.etcd.gateway = VirtualGateway(self.etcd, self.name, self.loop)
-            node.store.absent_servers._status = self._look_at
+            node.store.absent_servers._fetch_status = self._look_at
             node.store.absent_servers._has_same_features = partial(asyncio.sleep, 0.01)
-        node._publish = partial(self._publish, node._publish)
+        node._record_usage = partial(self._publish, node._record_usage)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node
 
     async def _serve(self):
         node = self.node
-        chores = [
-            self.loop.start(each) for each in (node.tick_forever(), self.admin.follow_others())
-        ]
+        chores = [self.loop.start(each) for each in (node.tick_forever(), self.admin.sync_peers())]
         await node.run()
         for chore in chores:
             chore.cancel()
@@ -200,8 +200,10 @@ class VirtualServer:
         other = next((each for each in self.peers if each.port == line.port), None)
         if other is None or not other.is_up:
             raise OSError("no answer")
-        status = other.inspect(lambda: other.node.call(ClientCall(request=Status())).result())
-        return other.name, other.inspect(other.node.about) | status.body
+        status = other.inspect(
+            lambda: other.node.handle_call(ClientCall(request=Status())).result()
+        )
+        return other.name, other.inspect(other.node.common_response_fields) | status.body
 
     # --- clients ---
 
@@ -230,7 +232,7 @@ class VirtualServer:
         parked = [
             answer
             for _, (of, answer) in self._open.values()
-            if of == key and answer in self.node._answers.values()
+            if of == key and answer in self.node._long_poll_futures.values()
         ]
         if key in self._asked and (self.node.master or not parked):
             self.overtaken.add(self._asked[key])
@@ -239,14 +241,17 @@ class VirtualServer:
 
     def _call(self, token, call):
         if token in self._open:
-            answer = self._open[token][1][1] = self.node.call(call)
+            answer = self._open[token][1][1] = self.node.handle_call(call)
             answer.add_done_callback(partial(self._answer, token))
 
     def _answer(self, token, answer):
         reply, (key, _) = self._open.pop(token, (None, (None, None)))
         if reply is None or answer.cancelled():
             return
-        status, body = answer.result().status, {**self.node.about(), **answer.result().body}
+        status, body = (
+            answer.result().status,
+            {**self.node.common_response_fields(), **answer.result().body},
+        )
         self.world.record(self.name, answered(key[0], status, body))
         self.after_turn(self, (Answer(token=0, status=status, body=body),))
         reply(status, codec.write_reply(status, body).body if self.uses_wire else body)
@@ -267,7 +272,7 @@ class VirtualServer:
 
 async def _close(node):
     if hasattr(node.store, "etcd"):
-        node.store._copy.close()
+        node.store._local_copy.close()
     else:
         await node.store.close()
     node.history.close()

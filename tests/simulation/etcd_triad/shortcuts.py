@@ -4,14 +4,19 @@ from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from unittest.mock import patch
 
-from palserver.node.node import Node
-from palserver.triad.election.roster import Presence
-from palserver.triad.etcd.client import Etcd
-from palserver.triad.replication.lineage import LAST_WRITE, META, Lineage
+from palserver.node.node import ServerNode
+from palserver.triad.election.roster import PublishedServerInfo
+from palserver.triad.etcd.client import EtcdClient
+from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY, SeatTableLineage
 from palserver.triad.store import EtcdStore
 from tests.simulation.fake_triad.shortcuts import values_for_bytes
 
-_decode, _encode, _entry, _updated = Presence.decode, Presence.encode, Etcd._entry, Lineage.updated
+_decode, _encode, _entry, _updated = (
+    PublishedServerInfo.decode,
+    PublishedServerInfo.encode,
+    EtcdClient._parse_entry,
+    SeatTableLineage.with_changes,
+)
 
 
 @contextmanager
@@ -32,22 +37,24 @@ def shortcuts():
         return encoded[0][1]
 
     read_lineage = lru_cache(maxsize=8)(
-        lambda write_id, meta: _updated(Lineage(), {LAST_WRITE: write_id, META: meta})
+        lambda write_id, meta: _updated(
+            SeatTableLineage(), {LAST_WRITE_KEY: write_id, META_KEY: meta}
+        )
     )
 
     def updated(lineage, rows):
-        write_id, meta = rows.get(LAST_WRITE), rows.get(META)
+        write_id, meta = rows.get(LAST_WRITE_KEY), rows.get(META_KEY)
         return read_lineage(write_id, meta) if write_id and meta else _updated(lineage, rows)
 
     with ExitStack() as stack:
         stack.enter_context(values_for_bytes())
         for owner, name, shortcut in (
             (EtcdStore, "_alerts", lambda *_: ()),
-            (Node, "_warn", lambda _: None),
-            (Etcd, "_entry", entry),
-            (Lineage, "updated", updated),
-            (Presence, "encode", encode),
-            (Presence, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
+            (ServerNode, "_warn", lambda _: None),
+            (EtcdClient, "_entry", entry),
+            (SeatTableLineage, "updated", updated),
+            (PublishedServerInfo, "encode", encode),
+            (PublishedServerInfo, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
         ):
             stack.enter_context(patch.object(owner, name, shortcut))
         yield

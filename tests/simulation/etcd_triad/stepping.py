@@ -15,11 +15,13 @@ def start(server):
     """Start a server whose machine has the member with its number."""
     server.start()
     store = server.node.store
-    store.vote = readiness.OwnVote(store.etcd, list(URLS)[server.peers.index(server)])
+    store.local_member = readiness.LocalEtcdMemberMonitor(
+        store.etcd, list(URLS)[server.peers.index(server)]
+    )
 
 
 def status(server):
-    return server.inspect(server.node._status)
+    return server.inspect(server.node._build_status)
 
 
 def states(history):

@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from palserver.history.report import gather
-from palserver.history.usage_counter import Row, local_day
+from palserver.history.report import build_report
+from palserver.history.usage_counter import UsageRow, local_day
 from palserver.triad.history import backup
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES
@@ -42,7 +42,7 @@ class Site:
         """Return the report at a server."""
         asking = at.administer("history", since=since, until=until)
         self.wait(2)
-        return gather(at.state_dir, asking.result(), since, until)
+        return build_report(at.state_dir, asking.result(), since, until)
 
     def checkouts(self, at):
         """Return the checkouts of the feature, and what the report misses."""
@@ -110,7 +110,7 @@ def test_writes_without_an_answer_or_late_ones_count_once(site):
 def test_a_file_that_was_moved_away_is_counted_once(site):
     """The log advises that for a damaged one."""
     site.take(2)
-    site.primary.node.history.file.close()
+    site.primary.node.history.user_history.close()
     (site.primary.state_dir / "history.db").rename(site.primary.state_dir / "damaged")
     site.take(1)
     site.wait(10)
@@ -122,10 +122,10 @@ def test_a_file_that_was_moved_away_is_counted_once(site):
 
 def test_an_earlier_history_is_copied_whole_and_reads_as_the_original(site, monkeypatch):
     """In several parts a day, for any period, and for no more days than are kept."""
-    monkeypatch.setattr(backup, "PART_ROWS", 2)
+    monkeypatch.setattr(backup, "ROWS_PER_PART", 2)
     days = [(local_day(WALL_S) - timedelta(days=back)).isoformat() for back in range(1, 420)]
     rows = [
-        Row(day, "OLD", user, back % 7, 0, 60.0 * back, back, 2, 1, 0)
+        UsageRow(day, "OLD", user, back % 7, 0, 60.0 * back, back, 2, 1, 0)
         for back, day in enumerate(days)
         for user in (["", "ann", "b\xf6b/x"] if back < 9 else [""])
     ]

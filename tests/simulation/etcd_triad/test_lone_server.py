@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from palserver.config.changes.comparison import Served
-from palserver.config.split_brain.startup_gate import LINGER_S
+from palserver.config.changes.comparison import ConfigSummary
+from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
-from palserver.process import read_site
+from palserver.process import load_server_files
 from tests.simulation.etcd_triad.history import prepared
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.etcd_triad.servers import VirtualServer
@@ -31,8 +31,8 @@ def start_with_license_for_one(history, server):
 def run_alone(history, server):
     """Start it with a license for one. It asks no former servers, as with an empty state folder."""
     start_with_license_for_one(history, server)
-    server.loop.enter(lambda: server.node.hold_back(""))
-    run_until(history.world, server.node.has_served.is_set)
+    server.loop.enter(lambda: server.node.set_suspension(""))
+    run_until(history.world, server.node.became_master.is_set)
 
 
 def split(history, number):
@@ -46,15 +46,15 @@ def split(history, number):
 
 def judge(history, server):
     """Return what ``check`` and ``reread`` find for the license on the disk of a running server."""
-    files = read_site(server.node.files.settings)
+    files = load_server_files(server.node.files.settings)
     plan = SimpleNamespace(reread=files, changes={})
-    judging = server.loop.start(server.admin._judge(plan, Served.of(files)))
+    judging = server.loop.start(server.admin._assess_reread(plan, ConfigSummary.from_files(files)))
     run_until(history.world, judging.done)
     return judging.result()
 
 
 def has_served(servers):
-    return any(each.node.has_served.is_set() for each in servers)
+    return any(each.node.became_master.is_set() for each in servers)
 
 
 @pytest.mark.parametrize("number", [1, *(pytest.param(n, marks=pytest.mark.long) for n in (0, 2))])
@@ -63,21 +63,21 @@ def test_partners_that_come_back_wait_and_then_count_its_loan(number):
         lone, partners = split(history, number)
         ann = {"user": "ann", "host": "pc"}
         loan = Checkout(id="loan", feature=FEATURE, version="1.0", count=1, holder=ann, for_s=9000)
-        lone.loop.enter(lambda: lone.node.call(ClientCall(request=loan)))
+        lone.loop.enter(lambda: lone.node.handle_call(ClientCall(request=loan)))
         for server in partners:
             server.start()
-        wait(history, 2 * LINGER_S)
+        wait(history, 2 * RESTART_GRACE_S)
         assert not has_served(partners)
         for server in partners:
             assert [WAITS in each for each in warnings(server)] == [True]
-            assert WAITS in server.inspect(server.node._hint).cause
+            assert WAITS in server.inspect(server.node._master_hint).cause
             assert status(server)["gives_way_to"] == [lone.node.name]
         lone.crash()
         lone.install(partners[0].license)
         lone.start()
-        wait(history, LINGER_S)
+        wait(history, RESTART_GRACE_S)
         [master] = [each for each in history.nodes if each.may_serve]
-        assert master.inspect(lambda: master.node.in_use(FEATURE)) == 1
+        assert master.inspect(lambda: master.node.seats_in_use(FEATURE)) == 1
         assert "gives_way_to" not in status(master)
 
 
@@ -89,15 +89,17 @@ def test_they_wait_through_its_restart_and_go_beyond_its_term_when_it_has_stoppe
         for _ in range(2):
             wait(history, 3)
             lone.crash()
-            wait(history, LINGER_S - 2)
+            wait(history, RESTART_GRACE_S - 2)
             run_alone(history, lone)
         wait(history, 3)
         assert not has_served(partners)
-        term = lone.inspect(lone.node.about)["term"]
+        term = lone.inspect(lone.node.common_response_fields)["term"]
         lone.crash()
-        wait(history, LINGER_S + 3)
+        wait(history, RESTART_GRACE_S + 3)
         assert states(history) == ["master", "standby"]
-        assert [each.inspect(each.node.about)["term"] for each in partners] == [term + 1] * 2
+        assert [each.inspect(each.node.common_response_fields)["term"] for each in partners] == [
+            term + 1
+        ] * 2
 
 
 def test_they_go_beyond_its_term_also_after_their_own_restart():
@@ -106,16 +108,18 @@ def test_they_go_beyond_its_term_also_after_their_own_restart():
         run_alone(history, lone)
         for server in partners:
             server.start()
-            server.loop.start(server.admin.former.watch())
+            server.loop.start(server.admin.previous_servers.watch())
         wait(history, 4)
-        term = lone.inspect(lone.node.about)["term"]
+        term = lone.inspect(lone.node.common_response_fields)["term"]
         for server in history.nodes:
             server.crash()
         for server in partners:
             server.start()
         wait(history, 8)
         assert states(history) == ["master", "standby"]
-        assert all(each.inspect(each.node.about)["term"] > term for each in partners)
+        assert all(
+            each.inspect(each.node.common_response_fields)["term"] > term for each in partners
+        )
 
 
 def test_a_master_that_has_only_lacked_its_quorum_asks_before_it_goes_on(monkeypatch):
@@ -132,11 +136,11 @@ def test_a_master_that_has_only_lacked_its_quorum_asks_before_it_goes_on(monkeyp
         lone.stop()
         third.stop()
         wait(history, 15)
-        term = master.inspect(master.node.about)["term"]
+        term = master.inspect(master.node.common_response_fields)["term"]
         run_alone(history, lone)
         third.start()
         wait(history, 8)
-        assert master.inspect(master.node.about)["term"] == term
+        assert master.inspect(master.node.common_response_fields)["term"] == term
         assert [status(each)["state"] for each in (master, third)] == ["electing"] * 2
 
 
@@ -146,7 +150,12 @@ def test_a_master_that_serves_goes_on_and_warns():
         master, lone, third = history.nodes
 
         def count_clusters():
-            return len({each.inspect(each.node.about)["cluster"] for each in history.nodes})
+            return len(
+                {
+                    each.inspect(each.node.common_response_fields)["cluster"]
+                    for each in history.nodes
+                }
+            )
 
         lone.lose_disk()
         run_alone(history, lone)
@@ -166,7 +175,7 @@ def test_a_master_that_serves_goes_on_and_warns():
 def test_a_failover_does_not_wait_for_the_answer_of_the_lost_master():
     with serving() as history:
         primary, secondary, _ = history.nodes
-        secondary.node.store.absent_servers._status = lambda *_: asyncio.sleep(60)
+        secondary.node.store.prober._fetch_status = lambda *_: asyncio.sleep(60)
         primary.stop()
         wait(history, 1)
         assert secondary.may_serve
@@ -185,7 +194,7 @@ def test_a_server_that_holds_back_is_not_called_down():
         noted = []
         primary.start()
         for server in primary, secondary:
-            server.node.events.note = noted.extend
+            server.node.events.record = noted.extend
         wait(history, 15)
         [detail] = [each.detail for each in noted]
         assert detail.endswith(f"{held.node.name} runs with another license, and holds back.")
@@ -210,7 +219,7 @@ def test_partners_that_come_back_never_call_the_lone_server_down():
 def test_check_says_why_a_waiting_partner_would_not_serve(monkeypatch):
     """Unless its new license replaces the lone server, which is then asked as a former server."""
     monkeypatch.setattr(
-        "palserver.config.split_brain.status_probe.ask_servers", AsyncMock(return_value=[])
+        "palserver.config.split_brain.status_probe.probe_servers", AsyncMock(return_value=[])
     )
     with serving() as history:
         lone, partners = split(history, 1)
@@ -231,5 +240,5 @@ def test_check_only_warns_while_a_new_triad_waits_for_the_old_server():
             server.start()
         wait(history, 8)
         judged = judge(history, partners[0])
-        assert judged.hold == ""
+        assert judged.blocked_reason == ""
         assert ["The new triad waits" in each for each in judged.warnings] == [True]

@@ -3,7 +3,7 @@
 import asyncio
 from unittest.mock import AsyncMock
 
-from palserver.triad.admin.relay import ANSWER_S
+from palserver.triad.admin.relay import RELAY_TIMEOUT_S
 from tests.simulation.etcd_triad.stepping import serving, wait
 
 
@@ -12,15 +12,17 @@ def ask_both(history, execute, seconds):
     primary, *partners = history.nodes
     partners[0].admin._relay._execute = execute
     partners[1].admin._relay._execute = AsyncMock(return_value={"done": True})
-    servers = [each.node.store.own.server for each in partners]
-    asking = primary.loop.start(primary.admin._relay.ask(servers, "events", {}))
+    servers = [each.node.store.local.server for each in partners]
+    asking = primary.loop.start(primary.admin._relay.send_command(servers, "events", {}))
     wait(history, seconds)
     return [asking.result().get(each) for each in servers]
 
 
 def test_a_partner_that_hangs():
     with serving() as history:
-        outcomes = ask_both(history, lambda *_: asyncio.sleep(10 * ANSWER_S), ANSWER_S + 2)
+        outcomes = ask_both(
+            history, lambda *_: asyncio.sleep(10 * RELAY_TIMEOUT_S), RELAY_TIMEOUT_S + 2
+        )
         assert outcomes == [None, {"result": {"done": True}}]
 
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from palserver.config.split_brain import status_probe
-from palserver.config.split_brain.startup_gate import LINGER_S
+from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.servers import HOST, PORTS, VirtualServer
@@ -43,7 +43,7 @@ class Machines(dict):
             if (address := f"{server.port}@{HOST}") in addresses:
                 with suppress(OSError):
                     _, reply = await server._look_at(server, server.port)
-                    found.append(status_probe.read_status(address, reply))
+                    found.append(status_probe.parse_status(address, reply))
         return found
 
     def install(self, names, word, hostid="ANY"):
@@ -63,7 +63,7 @@ class Machines(dict):
             self.install(names, word, hostid)
         for server in map(self.get, names):
             server.start()
-            server.loop.start(server.admin.former.watch())
+            server.loop.start(server.admin.previous_servers.watch())
         wait(self.history, 2)
 
     def stop(self, names):
@@ -101,7 +101,7 @@ class Machines(dict):
                 id=holder["user"], feature="F", version="1.0", count=1, holder=holder, for_s=9000
             )
             call = ClientCall(request=request)
-            server.loop.enter(lambda s=server, call=call: replies.append(s.node.call(call)))
+            server.loop.enter(lambda s=server, call=call: replies.append(s.node.handle_call(call)))
         wait(self.history, 1)
         return sum(each.result().status == 201 for each in replies)
 
@@ -116,7 +116,7 @@ class Machines(dict):
 def site(monkeypatch):
     with unstarted() as history:
         machines = Machines(history, history.nodes[0].state_dir.parents[1] / "spare")
-        monkeypatch.setattr(status_probe, "ask_servers", machines.ask)
+        monkeypatch.setattr(status_probe, "probe_servers", machines.ask)
         yield machines
 
 
@@ -195,7 +195,7 @@ def test_production_outlasts_its_retired_machines(site, procedure, production, r
     procedure(site)
     site.wait_until(lambda: site.serves(production))
     site.start(retired)
-    for _ in range(int(LINGER_S) + 3):
+    for _ in range(int(RESTART_GRACE_S) + 3):
         assert site.serves(production)
         wait(site.history, 1)
     assert site.borrow(production, 1) == 1
@@ -236,7 +236,7 @@ def test_a_reread_that_leaves_a_running_triad_begins_a_wait(site):
     server = site["c"]
     server.install(server.license.replace("27001", "27008").replace("27002", "27009"))
     site.reread("c", force=True)
-    assert "still serves" in server.node.hold_cause
+    assert "still serves" in server.node.suspension_reason
 
 
 @pytest.mark.parametrize("has_new_term", [True, False])

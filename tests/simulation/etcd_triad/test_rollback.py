@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from fakeserver.faults.stale_master import stale_answer
+from fakeserver.faults.stale_master import respond_as_stale_master
 from palserver.wire import codec
 from tests.simulation.etcd_triad.stepping import (
     WHOLE,
@@ -76,7 +76,7 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     assert "rollback" in error.message
     assert "firewall" not in error.advice
     wait(history, 25)
-    assert (early.valid_seats(), late.valid_seats(), master.node.in_use(FEATURE)) == (1, 1, 2)
+    assert (early.valid_seats(), late.valid_seats(), master.node.seats_in_use(FEATURE)) == (1, 1, 2)
     noticed = {each.checker for each in history.checks.violations}
     assert ("false rollback" in noticed) == (failovers > 1)
 
@@ -93,8 +93,8 @@ def test_a_deposed_master_that_keeps_granting_is_never_accepted(history, reaches
     assert check_out(history, client).reason == "seats-taken"
 
     def grant_everything(_key, request, reply):
-        own = deposed.inspect(deposed.node.about) | status(deposed)
-        answer = stale_answer(read_call(request).request, own)
+        own = deposed.inspect(deposed.node.common_response_fields) | status(deposed)
+        answer = respond_as_stale_master(read_call(request).request, own)
         reply(answer.status, codec.write_reply(answer.status, answer.body).body)
 
     deposed.ask = grant_everything

@@ -2,7 +2,7 @@
 
 import pytest
 
-from palserver.triad.etcd.client import Etcd
+from palserver.triad.etcd.client import EtcdClient
 from tests.simulation.etcd_triad.etcd_cluster import URLS, Cluster, VirtualGateway
 from tests.simulation.etcd_triad.loop import VirtualLoop
 from tests.simulation.fake_triad.world import Clock, World
@@ -15,7 +15,7 @@ def run():
 
     def run_check(check):
         world = World(1)
-        loop, etcd = VirtualLoop(world, Clock()), Etcd(list(URLS), "/test/", timeout_s=30)
+        loop, etcd = VirtualLoop(world, Clock()), EtcdClient(list(URLS), "/test/", timeout_s=30)
         etcd.gateway = VirtualGateway(Cluster(world), "server", loop)
         task = loop.start(check(etcd))
         world.run_until(60)

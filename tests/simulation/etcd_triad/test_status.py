@@ -4,7 +4,7 @@ import pytest
 
 from palserver.model.requests import Checkout, ClientCall
 from palserver.triad.election import readiness
-from palserver.triad.health_exchange import heard_conditions
+from palserver.triad.health_exchange import read_peer_health
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.stepping import (
     WHOLE,
@@ -27,17 +27,19 @@ def test_a_server_whose_member_does_not_vote_is_no_standby_and_warns(number):
         server = history.nodes[number]
         history.etcd.stop(MEMBERS[number])
         wait(history, 1.5)
-        assert readiness.NO_VOTE not in warnings(server)
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(server)
         wait(history, 6)
         # Without the master's member, neither of the other two machines may be stopped.
         wanted = ["master", *("starting" if number in {0, n} else "standby" for n in (1, 2))]
         assert states(history) == wanted
         assert (status(server)["master"], status(server)["quorum"]) == ("primary", True)
-        assert [each for each in history.nodes if readiness.NO_VOTE in warnings(each)] == [server]
+        assert [
+            each for each in history.nodes if readiness.MEMBER_NOT_VOTING_WARNING in warnings(each)
+        ] == [server]
         history.etcd.heal(MEMBERS[number])
         run_until(history.world, lambda: states(history) == WHOLE)
         wait(history, 1)
-        assert readiness.NO_VOTE not in warnings(server)
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(server)
 
 
 def test_no_single_member_is_blamed_for_the_loss_of_the_quorum():
@@ -47,10 +49,10 @@ def test_no_single_member_is_blamed_for_the_loss_of_the_quorum():
         wait(history, 12)
         secondary = history.nodes[1]
         assert "etcd has no quorum" in warnings(secondary)[0]
-        assert readiness.NO_VOTE not in warnings(secondary)
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(secondary)
         history.etcd.heal(MEMBERS[0])
         run_until(history.world, lambda: states(history)[2] == "starting")
-        assert readiness.NO_VOTE not in warnings(history.nodes[2])
+        assert readiness.MEMBER_NOT_VOTING_WARNING not in warnings(history.nodes[2])
 
 
 def test_a_primary_takes_over_only_when_its_member_votes():
@@ -87,7 +89,10 @@ def test_a_secondary_that_stays_behind_is_no_standby():
         wait(history, 2)
         assert states(history) == WHOLE
         wait(history, 3)
-        assert (states(history)[1], warnings(secondary)) == ("starting", [readiness.BEHIND])
+        assert (states(history)[1], warnings(secondary)) == (
+            "starting",
+            [readiness.REPLICA_LAG_WARNING],
+        )
         store._table_watch.ensure_running = follow
         run_until(history.world, lambda: states(history) == WHOLE)
 
@@ -98,30 +103,30 @@ def test_a_secondary_whose_license_lacks_the_running_tertiary_is_no_standby():
         secondary.crash()
         secondary.install(secondary.license.replace(str(tertiary.port), "27009"))
         start(secondary)
-        secondary.node.store.absent_servers.lines = {}
+        secondary.node.store.prober.server_lines = {}
         wait(history, 3)
         assert states(history) == ["master", "starting", "standby"]
         assert not secondary.inspect(secondary.node.store.view).is_ready
-        assert readiness.NO_PARTNER in warnings(secondary)
+        assert readiness.LICENSE_MISMATCH_WARNING in warnings(secondary)
 
 
 def test_nobody_can_take_over_in_a_full_etcd():
     with serving() as history:
         store = history.nodes[1].node.store
-        store.health.is_full = True
-        assert not history.nodes[1].inspect(store._new_view).is_ready
+        store.etcd_health.is_full = True
+        assert not history.nodes[1].inspect(store._build_view).is_ready
 
 
 def test_a_server_that_holds_back_for_a_former_server_is_no_standby():
     with serving() as history:
-        history.nodes[1].node.hold_cause = "Another server serves these seats."
+        history.nodes[1].node.suspension_reason = "Another server serves these seats."
         assert states(history) == ["master", "starting", "standby"]
 
 
 def test_a_console_calls_no_server_a_standby_before_that_has_said_so():
     with serving() as history:
         primary = history.nodes[0]
-        heard = primary.inspect(lambda: heard_conditions(primary.node.store))
+        heard = primary.inspect(lambda: read_peer_health(primary.node.store))
         assert [each.health for each in heard.values()] == ["starting"] * 2
 
 
@@ -132,7 +137,7 @@ def take(history, server):
         id=f"{history.world.now}", feature=FEATURE, version="0", count=1, holder=holder
     )
     answers = []
-    server.loop.enter(lambda: answers.append(server.node.call(ClientCall(request=request))))
+    server.loop.enter(lambda: answers.append(server.node.handle_call(ClientCall(request=request))))
     run_until(history.world, lambda: answers and answers[0].done())
     return answers[0].result().status
 
@@ -176,8 +181,10 @@ def test_the_clocks_are_compared_before_a_new_master_serves_its_parked_requests(
         secondary = history.nodes[1]
         wait(history, 1)
         secondary.skew_s = 20 * YEAR_S
-        secondary.inspect(secondary.node.follow_roster)
-        assert secondary.node.trust.majority_against(secondary.node.trust.own.wall_s)
+        secondary.inspect(secondary.node.on_cluster_change)
+        assert secondary.node.clock_monitor.find_overruling_clock(
+            secondary.node.clock_monitor.local.wall_s
+        )
 
 
 def test_a_master_that_restarts_with_a_wrong_clock_denies_nobody():

@@ -22,13 +22,13 @@ def test_a_standby_that_saw_the_last_second_waits_for_the_master(seed, is_renewe
         own, other = primary.node.store, secondary.node.store
         links = {(primary.name, member) for member in MEMBERS}
         heal = history._cut_links(links)
-        run_until(world, lambda: other.session._last_second.token)
+        run_until(world, lambda: other.session._master_expiry.election_token)
         if is_renewed:
             secondary.pause()
             heal()
             primary.loop.start(own._poll())
-            valid_until = own._election.valid_until
-            run_until(world, lambda: own._election.valid_until > valid_until)
+            valid_until = own._elector.lease_valid_until
+            run_until(world, lambda: own._elector.lease_valid_until > valid_until)
             history._cut_links(links)
         history.faults["revoke_early"](history, (0.1,))
         secondary.thaw()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from fakeserver.model.events import Effect, Event, JournalLine, PeerReply
-from fakeserver.model.peer_messages import Append, Message, TableReply
+from fakeserver.model.peer_messages import AppendRequest, Message, TableChunkResponse
 from palclient.errors import PalError, SeatsTaken
 from palserver.model.timing import failover_s
 from tests.simulation.fake_triad.clients import VirtualClient
@@ -274,7 +274,7 @@ def late_message() -> tuple[str, ...]:
     primary.crash()
     _loses_power(tertiary)
     for message in messages:
-        if isinstance(message, Append):
+        if isinstance(message, AppendRequest):
             call_peer(message, lambda _reply: None)
             break
     sim.world.run_until(sim.world.now + 1.5 * sim.ttl_s)
@@ -332,7 +332,7 @@ def _half_written(lose: Callable[[VirtualNode], None], kept: int) -> tuple[str, 
     handle = tertiary.handle
 
     def fatal(event: Event, *, not_before: float = 0.0) -> None:
-        if isinstance(event, PeerReply) and isinstance(event.message, TableReply):
+        if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
             tertiary.crash_after = kept
         handle(event, not_before=not_before)
 
@@ -402,7 +402,7 @@ def _complete_too_early(kept: int) -> tuple[str, ...]:
     handle = tertiary.handle
 
     def fatal(event: Event, *, not_before: float = 0.0) -> None:
-        if isinstance(event, PeerReply) and isinstance(event.message, TableReply):
+        if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
             tertiary.keep_in_flush = kept
         handle(event, not_before=not_before)
 

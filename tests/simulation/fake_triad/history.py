@@ -15,9 +15,9 @@ from fakeserver.model.node_config import FakeNodeConfig
 from palclient import values
 from palclient.errors import PalError
 from palclient.models import Endpoint, ServerName
-from palserver.model.license_lines import LicensedLine
+from palserver.model.license_lines import PoolLine
 from palserver.model.roles import Role
-from palserver.model.timing import failover_s, smallest_ttl_s
+from palserver.model.timing import failover_s, min_ttl_for_failover_s
 from tests.simulation.fake_triad.checks import Checks, Violation
 from tests.simulation.fake_triad.clients import WALL_S, VirtualClient
 from tests.simulation.fake_triad.nodes import VirtualNode
@@ -118,7 +118,7 @@ class History:
         self.is_healed = False
         self.world = world = World(seed, keeps_trace=keeps_trace)
         self.rng = rng = world.rng
-        self.ttl_s = smallest_ttl_s(failover_s(HEARTBEAT_S))
+        self.ttl_s = min_ttl_for_failover_s(failover_s(HEARTBEAT_S))
         self.primary_is_master = rng.random() < 0.7
         by_dice = rng.random() < 0.1
         # Bytes are signed, not values.
@@ -197,7 +197,7 @@ class History:
         )
 
     def _config(self, role: Role) -> FakeNodeConfig:
-        shared = LicensedLine(version="1", seats=self.profile.seats, shared_by=("user",))
+        shared = PoolLine(version="1", seats=self.profile.seats, shared_by=("user",))
         return FakeNodeConfig(
             role=role,
             triad=("27000@primary", "27000@secondary", "27000@tertiary"),
@@ -208,7 +208,7 @@ class History:
             ttl_s=self.ttl_s,
             primary_is_master=self.primary_is_master,
             grants=self.profile.grants,
-            piece_records=self.profile.piece_records,
+            chunk_size=self.profile.piece_records,
         )
 
     def _clock(self) -> Clock:

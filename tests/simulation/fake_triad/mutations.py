@@ -16,15 +16,20 @@ from unittest.mock import patch
 from fakeserver.consensus import durable_state, replica, voting_rules
 from fakeserver.consensus.durable_state import DurableState
 from fakeserver.consensus.replica import Replica
-from fakeserver.consensus.replication import Replication
+from fakeserver.consensus.replication import LogReplicator
 from fakeserver.consensus.states import ReplicaState
-from fakeserver.consensus.table_transfer import TableFetch
+from fakeserver.consensus.table_transfer import SnapshotFetcher
 from fakeserver.consensus.voting_rules import VoterState
 from fakeserver.model.events import AppendRecords, DiskImage
 from fakeserver.model.node_config import REPLICATED
-from fakeserver.model.peer_messages import Append, AppendReply, HeartbeatReply, TableReply
+from fakeserver.model.peer_messages import (
+    AppendRequest,
+    AppendResponse,
+    HeartbeatResponse,
+    TableChunkResponse,
+)
 from fakeserver.node import node
-from fakeserver.node.pending import UnackedReplies
+from fakeserver.node.pending import UncommittedResponseQueue
 from fakeserver.runtime import driver
 from palclient import values
 from palclient.core import borrowing, dispatch, lease_record, protocol, server_selection, signatures
@@ -35,13 +40,13 @@ from palclient.licenses.file.signing import SignatureStatus
 from palclient.transport import signed
 from palserver.licensing import term_state
 from palserver.licensing.allocation import allocator
-from palserver.licensing.handlers.checkouts import Checkouts
-from palserver.licensing.term_state import TermState
-from palserver.licensing.tracking.queue import WaitQueue
-from palserver.licensing.tracking.sharing import Groups
+from palserver.licensing.handlers.checkouts import CheckoutHandler
+from palserver.licensing.term_state import MasterTermState
+from palserver.licensing.tracking.queue import CheckoutWaitQueue
+from palserver.licensing.tracking.sharing import SharingGroupIndex
 from palserver.model import seats, timing
-from palserver.model.long_poll import ParkedRequests
-from palserver.model.seats import DeadId, Grant, Record, Table
+from palserver.model.long_poll import LongPollQueue
+from palserver.model.seats import CheckoutTombstone, Record, SeatGrant, SeatTable
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.wire import guard
 from tests.simulation.fake_triad.directed import found_by
@@ -155,23 +160,23 @@ def _votes_forgotten() -> Iterator[None]:
 
 @contextmanager
 def _no_wait_after_start() -> Iterator[None]:
-    original = voting_rules.voter_state_at_start
+    original = voting_rules.initial_voter_state
 
     def replacement(*args: Any, **members: Any) -> VoterState:
-        return replace(original(*args, **members), waits_until=LONG_AGO)
+        return replace(original(*args, **members), startup_delay_until=LONG_AGO)
 
-    with patch.object(voting_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "initial_voter_state", replacement):
         yield
 
 
 @contextmanager
 def _losses_forgotten() -> Iterator[None]:
-    original = voting_rules.voter_state_at_start
+    original = voting_rules.initial_voter_state
 
     def replacement(*args: Any, **members: Any) -> VoterState:
-        return replace(original(*args, **members), lost=False, fresh=False)
+        return replace(original(*args, **members), may_have_lost_records=False, started_empty=False)
 
-    with patch.object(voting_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "initial_voter_state", replacement):
         yield
 
 
@@ -179,9 +184,9 @@ def _losses_forgotten() -> Iterator[None]:
 def _old_terms_accepted() -> Iterator[None]:
     original = Replica._on_append
 
-    def replacement(self: Replica, ask: Append, now: float) -> Any:
+    def replacement(self: Replica, ask: AppendRequest, now: float) -> Any:
         if ask.term < self.ballot.term:
-            return AppendReply(
+            return AppendResponse(
                 sender=self.role,
                 cluster=self.ballot.cluster,
                 term=ask.term,
@@ -226,41 +231,41 @@ def _voters_tables_ignored() -> Iterator[None]:
 
 @contextmanager
 def _half_a_table_adopted() -> Iterator[None]:
-    original = TableFetch.take
+    original = SnapshotFetcher.store_chunk
 
-    def take(self: TableFetch, piece: TableReply, now: float) -> bool:
+    def take(self: SnapshotFetcher, piece: TableChunkResponse, now: float) -> bool:
         return original(self, replace(piece, total=0), now)
 
-    with patch.object(TableFetch, "take", take):
+    with patch.object(SnapshotFetcher, "store_chunk", take):
         yield
 
 
 @contextmanager
 def _own_records_kept() -> Iterator[None]:
-    original = Table.without
-    with patch.object(Table, "without", lambda self, _records: original(self, ())):
+    original = SeatTable.copy_without
+    with patch.object(SeatTable, "copy_without", lambda self, _records: original(self, ())):
         yield
 
 
 @contextmanager
 def _no_full_ttl() -> Iterator[None]:
-    original = TermState.__init__
+    original = MasterTermState.__init__
 
-    def replacement(self: TermState, *args: Any, now: float, **members: Any) -> None:
+    def replacement(self: MasterTermState, *args: Any, now: float, **members: Any) -> None:
         original(self, *args, now=now, **members)
-        for seat in self.table.held():
+        for seat in self.table.held_checkouts():
             if seat.grant is not None:
-                self.ends.extend(seat.grant.id, now + 0.2)
+                self.expiry_schedule.set_expiry(seat.grant.id, now + 0.2)
 
-    with patch.object(TermState, "__init__", replacement):
+    with patch.object(MasterTermState, "__init__", replacement):
         yield
 
 
 @contextmanager
 def _answers_before_replication() -> Iterator[None]:
-    original = UnackedReplies.take_confirmed
+    original = UncommittedResponseQueue.pop_committed
     with patch.object(
-        UnackedReplies, "take_confirmed", lambda self, _committed: original(self, 10**9)
+        UncommittedResponseQueue, "pop_committed", lambda self, _committed: original(self, 10**9)
     ):
         yield
 
@@ -323,7 +328,7 @@ def _is_flipped_only(record: LeaseRecord, _now: float) -> bool:
 
 @contextmanager
 def _flag_forgotten() -> Iterator[None]:
-    original = voting_rules.voter_state_at_start
+    original = voting_rules.initial_voter_state
 
     def replacement(disk: DiskImage, **members: Any) -> VoterState:
         return original(
@@ -331,18 +336,18 @@ def _flag_forgotten() -> Iterator[None]:
             **members,
         )
 
-    with patch.object(voting_rules, "voter_state_at_start", replacement):
+    with patch.object(voting_rules, "initial_voter_state", replacement):
         yield
 
 
 @contextmanager
 def _dead_ids_kept_back() -> Iterator[None]:
-    original = Replication.add
+    original = LogReplicator.add
 
-    def add(self: Replication, records: tuple[Record, ...]) -> None:
-        original(self, tuple([each for each in records if not isinstance(each, DeadId)]))
+    def add(self: LogReplicator, records: tuple[Record, ...]) -> None:
+        original(self, tuple([each for each in records if not isinstance(each, CheckoutTombstone)]))
 
-    with patch.object(Replication, "add", add):
+    with patch.object(LogReplicator, "add", add):
         yield
 
 
@@ -351,7 +356,7 @@ def _vote_kept_back() -> Iterator[None]:
     original = Replica._hand_over
 
     def hand_over(self: Replica, now: float) -> None:
-        with patch.object(DurableState, "vote", lambda *_: None):
+        with patch.object(DurableState, "save_vote", lambda *_: None):
             original(self, now)
 
     with patch.object(Replica, "_hand_over", hand_over):
@@ -360,38 +365,38 @@ def _vote_kept_back() -> Iterator[None]:
 
 @contextmanager
 def _lease_from_answer() -> Iterator[None]:
-    original = Replica.answered
+    original = Replica.handle_response
 
     def answered(self: Replica, reply: Any, now: float) -> None:
         original(self, reply, now)
-        if self.replication is not None and isinstance(reply, HeartbeatReply):
-            self.replication.newest_acked_sent_at = now
+        if self.replication is not None and isinstance(reply, HeartbeatResponse):
+            self.replication.lease_start = now
 
-    with patch.object(Replica, "answered", answered):
+    with patch.object(Replica, "handle_response", answered):
         yield
 
 
 @contextmanager
 def _one_confirms_all() -> Iterator[None]:
-    original = Replication._acknowledge
+    original = LogReplicator._acknowledge
 
-    def acknowledge(self: Replication, *args: Any) -> None:
+    def acknowledge(self: LogReplicator, *args: Any) -> None:
         original(self, *args)
         self.committed = self.op
 
-    with patch.object(Replication, "_acknowledge", acknowledge):
+    with patch.object(LogReplicator, "_acknowledge", acknowledge):
         yield
 
 
 @contextmanager
 def _asked_again_in_vain() -> Iterator[None]:
-    original = Checkouts._repeat
+    original = CheckoutHandler._handle_retry
 
-    def repeat(self: Checkouts, *args: Any) -> Any:
-        with patch.object(TermState, "extend", lambda *_: None):
+    def repeat(self: CheckoutHandler, *args: Any) -> Any:
+        with patch.object(MasterTermState, "extend_lease", lambda *_: None):
             return original(self, *args)
 
-    with patch.object(Checkouts, "_repeat", repeat):
+    with patch.object(CheckoutHandler, "_handle_retry", repeat):
         yield
 
 
@@ -413,44 +418,44 @@ def _all_taken_back(self: LeaseTable, _ids: frozenset[str]) -> None:
 
 @contextmanager
 def _nothing_written() -> Iterator[None]:
-    original = DurableState.add
+    original = DurableState.append
 
     def add(self: DurableState, *args: Any, **members: Any) -> None:
         original(self, *args, **members)
-        self.out[:] = [each for each in self.out if not isinstance(each, AppendRecords)]
+        self.effects[:] = [each for each in self.effects if not isinstance(each, AppendRecords)]
 
-    with patch.object(DurableState, "add", add):
+    with patch.object(DurableState, "append", add):
         yield
 
 
 @contextmanager
 def _groups_forgotten() -> Iterator[None]:
-    def without_owners(table: Table) -> Groups:
-        groups = Groups(table)
+    def without_owners(table: SeatTable) -> SharingGroupIndex:
+        groups = SharingGroupIndex(table)
         groups._owners.clear()
         return groups
 
-    with patch.object(term_state, "Groups", without_owners):
+    with patch.object(term_state, "SharingGroupIndex", without_owners):
         yield
 
 
-def _extended_by_a_ttl(self: TermState, grant: Grant, now: float) -> None:
-    self.ends.extend(grant.id, now + timing.held_s(grant.ttl_s))
+def _extended_by_a_ttl(self: MasterTermState, grant: SeatGrant, now: float) -> None:
+    self.expiry_schedule.set_expiry(grant.id, now + timing.with_drift_margin_s(grant.ttl_s))
 
 
 @contextmanager
 def _borrowed_replicated_as_leases() -> Iterator[None]:
-    original = Replication.add
+    original = LogReplicator.add
 
     def as_lease(record: Record) -> Record:
-        if isinstance(record, DeadId) or record.grant is None:
+        if isinstance(record, CheckoutTombstone) or record.grant is None:
             return record
         return replace(record, grant=replace(record.grant, borrowed_until=0.0))
 
-    def add(self: Replication, records: tuple[Record, ...]) -> None:
+    def add(self: LogReplicator, records: tuple[Record, ...]) -> None:
         original(self, tuple(map(as_lease, records)))
 
-    with patch.object(Replication, "add", add):
+    with patch.object(LogReplicator, "add", add):
         yield
 
 
@@ -478,7 +483,7 @@ def _not_signed(**known: Any) -> Patched:
             return replace(reply, headers=(*reply.headers, header))
 
         with (
-            patch.object(guard.Signer, "_signed", sign),
+            patch.object(guard.ResponseSigner, "_add_signature", sign),
             patch.object(signatures, "signed_payload", signed_answer),
         ):
             yield
@@ -550,7 +555,7 @@ _SEAT_OBJECTION = BorrowedSeatRecord.explain_unusable
 _LEASE_ENDLESS: Patched = _attribute(
     Replica, "lease_until", property(lambda self: NEVER if self.replication else LONG_AGO)
 )
-_TABLE_DEAD: Patched = _attribute(Table, "dead", lambda _self, _identity: None)
+_TABLE_DEAD: Patched = _attribute(SeatTable, "get_tombstone", lambda _self, _identity: None)
 
 _ALL = (
     Mutation(
@@ -565,12 +570,12 @@ _ALL = (
     ),
     Mutation(
         rule="E1 one vote per term",
-        off=_attribute(voting_rules, "is_vote_free", lambda *_: True),
+        off=_attribute(voting_rules, "can_vote_for", lambda *_: True),
         directed="duel",
     ),
     Mutation(
         rule="E1 voters respect a live master",
-        off=_attribute(VoterState, "sticky_until", lambda *_args, **_members: LONG_AGO),
+        off=_attribute(VoterState, "master_alive_until", lambda *_args, **_members: LONG_AGO),
     ),
     Mutation(
         rule="E2 a restarted node waits E before it votes",
@@ -584,7 +589,7 @@ _ALL = (
     ),
     Mutation(
         rule="E2 only a table without gaps is acknowledged",
-        off=_attribute(DurableState, "follows", lambda *_: True),
+        off=_attribute(DurableState, "can_append", lambda *_: True),
         profiles=("pieces", "flapping"),
     ),
     Mutation(
@@ -594,7 +599,7 @@ _ALL = (
     ),
     Mutation(
         rule="E2 a piece that comes late or twice is ignored",
-        off=_attribute(TableFetch, "is_answered_by", lambda *_: True),
+        off=_attribute(SnapshotFetcher, "is_expected", lambda *_: True),
         profiles=("pieces",),
     ),
     Mutation(
@@ -643,15 +648,15 @@ _ALL = (
     Mutation(
         rule="G3 a repeated request takes one seat",
         off=_attribute(
-            Checkouts,
-            "_repeat",
-            lambda self, ask, _held, waited, now: self._decide_new(ask, waited, now),
+            CheckoutHandler,
+            "_handle_retry",
+            lambda self, ask, _held, waited, now: self._handle_new(ask, waited, now),
         ),
     ),
     Mutation(rule="dead ids stay dead", off=_TABLE_DEAD, profiles=("slow",)),
     Mutation(
         rule="a seat stays occupied for the whole ttl",
-        off=_attribute(timing, "held_s", lambda ttl_s: 0.8 * ttl_s),
+        off=_attribute(timing, "with_drift_margin_s", lambda ttl_s: 0.8 * ttl_s),
         directed="cut off",
     ),
     Mutation(
@@ -716,7 +721,7 @@ _ALL = (
     ),
     Mutation(
         rule="E3 no `seq` is used twice",
-        off=_attribute(durable_state, "first_number", lambda _term: 0),
+        off=_attribute(durable_state, "first_fencing_token", lambda _term: 0),
         directed="numbers",
     ),
     Mutation(
@@ -726,17 +731,17 @@ _ALL = (
     ),
     Mutation(
         rule="first come, first served",
-        off=_attribute(allocator.Allocator, "_queued_ahead", lambda *_: ()),
+        off=_attribute(allocator.SeatAllocator, "_queued_ahead", lambda *_: ()),
         directed="line",
     ),
     Mutation(
         rule="the wait queue survives a failover",
-        off=_attribute(term_state, "WaitQueue", lambda _held: WaitQueue(())),
+        off=_attribute(term_state, "CheckoutWaitQueue", lambda _held: CheckoutWaitQueue(())),
         directed="line",
     ),
     Mutation(
         rule="a parked request is dropped with its client",
-        off=_attribute(ParkedRequests, "drop", lambda *_: None),
+        off=_attribute(LongPollQueue, "discard", lambda *_: None),
         directed="gone",
     ),
     Mutation(
@@ -844,20 +849,22 @@ _ALL = (
     ),
     Mutation(
         rule="K7 the servers of a test triad sign",
-        off=_attribute(guard.Signer, "_signed", lambda _signer, _subject, _digest, reply: reply),
+        off=_attribute(
+            guard.ResponseSigner, "_add_signature", lambda _signer, _subject, _digest, reply: reply
+        ),
         profiles=("strangers",),
     ),
     Mutation(
         rule="B1 a borrowed seat is kept until its end without renewals",
         off=_both(
-            _attribute(TermState, "extend", _extended_by_a_ttl),
-            _attribute(TermState, "is_on_loan", lambda *_: False),
+            _attribute(MasterTermState, "extend_lease", _extended_by_a_ttl),
+            _attribute(MasterTermState, "is_within_borrow_period", lambda *_: False),
         ),
         profiles=("borrowed",),
     ),
     Mutation(
         rule="B1 a borrowed seat is flushed before the answer is sent",
-        off=_attribute(seats, "has_borrowed", lambda _records: False),
+        off=_attribute(seats, "has_borrowed_seat", lambda _records: False),
         directed="borrowed in the dark",
     ),
     Mutation(
@@ -877,7 +884,7 @@ _ALL = (
     ),
     Mutation(
         rule="B4 a new master, too, keeps BORROW_LOWWATER seats for the network",
-        off=_attribute(allocator, "below_lowwater", lambda *_: None),
+        off=_attribute(allocator, "check_borrow_lowwater", lambda *_: None),
         directed="low water",
     ),
     Mutation(
@@ -901,7 +908,7 @@ _ALL = (
     ),
     Mutation(
         rule="shared seats stay taken until the last window closes",
-        off=_attribute(Groups, "pass_seats_on", lambda *_: ()),
+        off=_attribute(SharingGroupIndex, "plan_ownership_transfer", lambda *_: ()),
         profiles=("shared",),
     ),
     Mutation(

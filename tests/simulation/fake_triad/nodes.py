@@ -36,11 +36,11 @@ from fakeserver.model.events import (
     Tick,
 )
 from fakeserver.model.node_config import FakeNodeConfig
-from fakeserver.model.table_log import LogEntry, TableLog
-from fakeserver.node.node import Node
+from fakeserver.model.table_log import LogEntry, TableLogReplayer
+from fakeserver.node.node import NodeStateMachine
 from fakeserver.runtime import driver
-from palserver.licensing.tracking.queue import is_place
-from palserver.licensing.tracking.sharing import is_sharer
+from palserver.licensing.tracking.queue import is_queue_record
+from palserver.licensing.tracking.sharing import is_group_member
 from palserver.model import seats
 from palserver.model.requests import Checkout, ClientCall
 from palserver.wire import codec
@@ -92,7 +92,7 @@ class Disk:
         # What is about borrowed seats is flushed in any case (B1).
         written = self.entries if isinstance(effect, AdoptPieces) else [effect]
         self.must_flush |= any(
-            seats.has_borrowed(getattr(entry, "records", ())) for entry in written
+            seats.has_borrowed_seat(getattr(entry, "records", ())) for entry in written
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:
@@ -116,7 +116,7 @@ class Disk:
 
     def image(self) -> DiskImage:
         """Return what a process reads at its start."""
-        log = TableLog()
+        log = TableLogReplayer()
         for entry in self.entries:
             log.apply(entry)
         return DiskImage(
@@ -155,7 +155,7 @@ class VirtualNode:
         # Whether the next flush ends with a power cut, and how many of its entries are left.
         self.keep_in_flush: int | None = None
         self.peers: dict[object, VirtualNode] = {}
-        self.node: Node | None = None
+        self.node: NodeStateMachine | None = None
         self.is_paused = False
         self.start_count = 0
         # How many effects of the next turn are executed before the node crashes; None: no crash.
@@ -198,7 +198,7 @@ class VirtualNode:
         return self.node._replica.ballot.term if self.node is not None else 0
 
     @property
-    def table(self) -> seats.Table:
+    def table(self) -> seats.SeatTable:
         """Return the seats that it knows."""
         return self.node._replica.durable.table
 
@@ -234,7 +234,7 @@ class VirtualNode:
         self.start_count += 1
         self._timer_at = float("inf")
         self.world.record(self.name, "starts")
-        self.node = Node(self.config, self.disk.image(), self.local_now)
+        self.node = NodeStateMachine(self.config, self.disk.image(), self.local_now)
         self._set_timer()
 
     def crash(self, *, power_cut: bool = False, keep: int = 0) -> None:
@@ -307,7 +307,7 @@ class VirtualNode:
         if (
             key in self._asked
             and self.node is not None
-            and not any(token in self.node._parked.requests for token in tokens)
+            and not any(token in self.node._long_polls.requests for token in tokens)
         ):
             self.overtaken.add(self._asked[key])
         for token in tokens:
@@ -359,8 +359,8 @@ class VirtualNode:
 
     def _begin_flush(self, effects: tuple[Effect, ...]) -> None:
         """Write, and send the new records, as the product's driver does before a flush."""
-        last = [effect for effect in effects if type(effect) in driver.LAST]
-        self._carry_out(effect for effect in effects if type(effect) not in driver.LAST)
+        last = [effect for effect in effects if type(effect) in driver.OUTBOUND_EFFECTS]
+        self._carry_out(effect for effect in effects if type(effect) not in driver.OUTBOUND_EFFECTS)
         self._carry_out(filter(driver._is_append, last))
         self._held_back = tuple(filterfalse(driver._is_append, last))
         flush_s = self.flush_s * (1 + self.world.rng.random()) / 2
@@ -447,7 +447,7 @@ def read_call(request: HttpRequest) -> ClientCall:
     """Return what a server reads from the bytes of a client's request."""
     headers = [(name.lower().encode(), value.encode()) for name, value in request.headers]
     try:
-        return codec.read_call(
+        return codec.decode_request(
             method=request.method, path=request.target, headers=headers, body=request.body
         )
     except codec.Refused as refused:
@@ -467,7 +467,7 @@ def may_serve(node: VirtualNode) -> bool:
 def users_of_seats(node: VirtualNode) -> list[str]:
     """Return the user of each checkout that has seats of its own."""
     table = node.table
-    return [table.holding(key).grant.holder["user"] for key, n in taken_seats(node).items() if n]
+    return [table.first_seat(key).grant.holder["user"] for key, n in taken_seats(node).items() if n]
 
 
 def taken_seats(node: VirtualNode) -> dict[str, int]:
@@ -478,7 +478,7 @@ def taken_seats(node: VirtualNode) -> dict[str, int]:
     assert node.node is not None
     table = node.table
     return {
-        seat.grant.id: 0 if is_sharer(seat) else len(table.seats_of(seat.grant.id))
-        for seat in table.held()
-        if seat.grant is not None and not is_place(seat)
+        seat.grant.id: 0 if is_group_member(seat) else len(table.seats_held_by(seat.grant.id))
+        for seat in table.held_checkouts()
+        if seat.grant is not None and not is_queue_record(seat)
     }

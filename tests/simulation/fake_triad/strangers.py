@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Any
 
-from fakeserver.http.guard import new_signer
-from fakeserver.http.messages import Request
+from fakeserver.http.guard import create_signer
+from fakeserver.http.messages import HttpRequest
 from fakeserver.http.server import _signed
 from palclient import values
 from palclient.core.flow import HttpResponse, PendingRequest, RequestFailure
@@ -21,7 +21,7 @@ from palclient.licenses.file.signing import SigningKey, new_key
 from palclient.licenses.file.text_signing import sign_license
 from palclient.transport.signed import SignatureVerifyingTransport, VerifiedExchange, new_verifier
 from palserver.wire.codec import Reply, write_reply
-from palserver.wire.guard import Signer
+from palserver.wire.guard import ResponseSigner
 
 SEATS = 5000  # of the license; no profile has more
 
@@ -33,8 +33,8 @@ class Keys:
     """The public key of the publisher, and the keys and licenses of those who sign."""
 
     publisher: bytes
-    triad: Signer
-    strangers: dict[str, Signer]
+    triad: ResponseSigner
+    strangers: dict[str, ResponseSigner]
 
 
 @cache
@@ -42,12 +42,14 @@ def keys(feature: str) -> Keys:
     """Create the keys, once for each process: that takes longer than a history."""
     publisher, other_publisher, server, other_server = (new_key() for _ in range(4))
 
-    def signer(key: SigningKey, by: SigningKey, line: str, licensed: SigningKey = server) -> Signer:
+    def signer(
+        key: SigningKey, by: SigningKey, line: str, licensed: SigningKey = server
+    ) -> ResponseSigner:
         text = (
             f"SERVER lic1 001122334455 27000 KEY={licensed.public.hex()}\nVENDOR palisade\n"
             f"FEATURE {line}\n"
         )
-        return new_signer(key.private.private_bytes_raw().hex(), sign_license(text, by))
+        return create_signer(key.private.private_bytes_raw().hex(), sign_license(text, by))
 
     sold = f"{feature} palisade 1.0 permanent {SEATS}"
     return Keys(
@@ -156,10 +158,10 @@ class Wire:
         return ended
 
     def _reply(
-        self, signer: Signer, call: PendingRequest, status: int, body: dict[str, Any]
+        self, signer: ResponseSigner, call: PendingRequest, status: int, body: dict[str, Any]
     ) -> Reply:
         """Return the reply as a server with this key sends it."""
-        request = Request(
+        request = HttpRequest(
             method=call.request.method,
             path=call.request.target,
             headers=tuple(
@@ -171,7 +173,7 @@ class Wire:
         _signed(replies.append, signer, request)(write_reply(status, body))
         return replies[0]
 
-    def grants(self, signer: Signer, call: PendingRequest, honest: Reply) -> Reply | None:
+    def grants(self, signer: ResponseSigner, call: PendingRequest, honest: Reply) -> Reply | None:
         """Return a grant by somebody else for a request of seats."""
         if call.request.method != "PUT":
             return None

@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from fakeserver.model.events import DiskImage
-from fakeserver.node.node import Node
+from fakeserver.node.node import NodeStateMachine
 from tests.simulation.fake_triad.checks import CHECKERS
 from tests.simulation.fake_triad.directed import DIRECTED, found_by
 from tests.simulation.fake_triad.history import Outcome, play
@@ -232,7 +232,7 @@ def test_each_mutation_finds_what_it_replaces() -> None:
 
 def test_a_history_that_raises_an_exception_has_a_trace() -> None:
     """An exception in the product must not stop the proof, whose table must name it."""
-    with patch.object(Node, "_serve", side_effect=ZeroDivisionError("planted")):
+    with patch.object(NodeStateMachine, "_serve", side_effect=ZeroDivisionError("planted")):
         (violation,) = play(1, PROFILES["mixed"]).violations
         trace = shrunk(1, PROFILES["mixed"]).trace
     assert violation.checker == "stopped"

@@ -19,7 +19,7 @@ import httpcore
 
 from palclient.transport import is_urgent
 from palserver.model.requests import Usage
-from palserver.web.protocol import encoded
+from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.simulation.recovery import internals
 from tests.simulation.recovery.changing_site import (
@@ -160,17 +160,19 @@ class VirtualWorld(Office):
         self.tick()
         self._sites[machine].ask(Usage())
         site = self._sites[machine]
-        return site.body | site.node.about()
+        return site.body | site.node.common_response_fields()
 
     def answer(self, machine, method, path, headers, body):
         """Return the answer of a server to a request."""
         site = self._sites[machine]
         site.wait(self.wall_s - site.true_s)
         node = site.node
-        call = codec.read_call(method=method, path=path, headers=headers, body=body)
+        call = codec.decode_request(method=method, path=path, headers=headers, body=body)
 
         async def answer():
-            reply = encoded(node, node.refuse_stranger(call, headers) or await node.call(call))
+            reply = encode_outcome(
+                node, node.reject_if_unauthorized(call, headers) or await node.handle_call(call)
+            )
             return node.guard.signer.sign((method, path, body), headers, reply)
 
         reply = site.run(answer())

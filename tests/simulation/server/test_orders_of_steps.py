@@ -11,19 +11,21 @@ from itertools import permutations
 import pytest
 
 from palserver.config.split_brain import startup_gate
-from palserver.config.split_brain.server_history import Line, ServerMemory
-from palserver.config.split_brain.startup_gate import LINGER_S, Hold, Status
-from palserver.triad.election.split_brain import LoneServers
+from palserver.config.split_brain.server_history import ServerHistory, ServerIdentity
+from palserver.config.split_brain.startup_gate import RESTART_GRACE_S, ServerStatus, StartupGate
+from palserver.triad.election.split_brain import StandaloneServerTracker
 
-SETTLE_S = int(LINGER_S) + 8
+SETTLE_S = int(RESTART_GRACE_S) + 8
 STEP_S = 3
 
 
 @pytest.fixture(autouse=True)
 def _cache_name_comparisons(monkeypatch):
     """The same five names are compared hundreds of thousands of times."""
-    is_among = cache(startup_gate.is_among)
-    monkeypatch.setattr(startup_gate, "is_among", lambda name, names: is_among(name, (*names,)))
+    is_among = cache(startup_gate.matches_any_server)
+    monkeypatch.setattr(
+        startup_gate, "matches_any_server", lambda name, names: is_among(name, (*names,))
+    )
 
 
 class Machine:
@@ -31,8 +33,8 @@ class Machine:
 
     def __init__(self, name):
         self.name, self.license = f"1@{name}", ()
-        self.memory, self.named = ServerMemory(cluster="ours"), set()
-        self.hold, self.lone = None, LoneServers()
+        self.memory, self.named = ServerHistory(cluster="ours"), set()
+        self.hold, self.lone = None, StandaloneServerTracker()
         self.is_free = False
 
 
@@ -60,9 +62,14 @@ class World:
         self.stop(name)
         machine.license = [f"1@{each}" for each in word]
         own_first = sorted(machine.license, key=lambda each: each != machine.name)
-        machine.memory = machine.memory.with_lines([Line(e, e) for e in own_first], self.now)
+        machine.memory = machine.memory.with_current_servers(
+            [ServerIdentity(e, e) for e in own_first], self.now
+        )
         machine.named.update(machine.license)
-        machine.hold, machine.lone = Hold(machine.memory, self.now), LoneServers()
+        machine.hold, machine.lone = (
+            StartupGate(machine.memory, self.now),
+            StandaloneServerTracker(),
+        )
         self._update_membership()
         named = set(machine.named)
         self.look(machine)
@@ -98,16 +105,16 @@ class World:
         for machine in self.running:
             machine.lone.update({name: name for name in self.serving_alone(machine)}, self.now)
             for peer in self.peers(machine):
-                machine.lone.forget(peer.name)
+                machine.lone.discard(peer.name)
         able = [e for e in self.running if self.peers(e) and e.name in e.license[:2]]
         if self.elected not in able:
-            self.elected = next((e for e in able if e.is_free and not e.lone.names), None)
+            self.elected = next((e for e in able if e.is_free and not e.lone.servers), None)
             assert not (self.elected and self.serving_alone(self.elected))
         for master in self.masters():
             for each in master, *self.peers(master):
                 if each.is_free or each.license == master.license:
                     if each.memory.awaited:
-                        each.memory = each.memory.after_serving()
+                        each.memory = each.memory.with_waits_cleared()
                     each.named = set(each.license)
 
     def serving_alone(self, machine):
@@ -123,24 +130,24 @@ class World:
         """Return what a server answers."""
         follows = self.elected in self.peers(machine)
         master = machine if machine in self.masters() else self.elected if follows else None
-        return Status(
+        return ServerStatus(
             address=machine.name,
             node=machine.name,
             triad=machine.license,
             cluster="ours",
             master=master.name if master else "",
             quorum=bool(master or self.peers(machine)),
-            gives_way_to=[*machine.hold.gives_way_to, *machine.lone.names],
+            defers_to=[*machine.hold.defers_to, *machine.lone.servers],
         )
 
     def look(self, machine):
         """Let a server ask its former servers."""
         asked = [e for e in self.running if e.name in machine.memory.former and not self.is_cut]
-        if asked or machine.hold.gives_way_to or not machine.is_free:
+        if asked or machine.hold.defers_to or not machine.is_free:
             own = self.status(machine)
             answers = [*map(self.status, asked)]
             machine.memory = machine.hold.update(own, machine.memory, answers, self.now)
-            machine.is_free = not machine.hold.waits_for
+            machine.is_free = not machine.hold.blocked_by
         self.elect()
 
     def settle(self):
@@ -160,7 +167,7 @@ def assert_safe_and_live(world):
     masters = world.settle()
     for one, other in permutations(masters, 2) if not world.is_cut else ():
         if other.name in one.memory.former:
-            assert other.name in [each.node for each in one.hold.others.competing]
+            assert other.name in [each.node for each in one.acquire.previous_servers.competing]
     able = [e for e in world.running if len(e.license) == 1 or world.peers(e)]
     assert bool(masters) == bool(able)
     return masters

@@ -154,8 +154,8 @@ class History:
             del windows[former]
             loans -= {former}
         if is_granted and window.loan:
-            group = self.master.table.holding(name).grant.group
-            for sharer in self.master.service.state.groups.sharers(group):
+            group = self.master.table.first_seat(name).grant.group
+            for sharer in self.master.service.state.groups.members(group):
                 windows[sharer.grant.id] = windows[sharer.grant.id]._replace(loan=name)
         self._judge(is_granted, windows, loans)
 
@@ -182,11 +182,11 @@ class History:
     def _check_records(self):
         """Each checkout has its seats, or is the sharer of a group that has at least as many."""
         table, groups = self.master.table, self.master.service.state.groups
-        assert {seat.grant.id for seat in table.held()} == set(self.windows), self.log
+        assert {seat.grant.id for seat in table.held_checkouts()} == set(self.windows), self.log
         for name, window in self.windows.items():
-            seat = table.holding(name)
+            seat = table.first_seat(name)
             if seat.feature == "A":
-                assert len(table.seats_of(name)) == window.count, self.log
+                assert len(table.seats_held_by(name)) == window.count, self.log
             else:
                 owner = groups.owner(seat.grant.group).grant
                 assert (owner.holder, owner.count >= window.count) == (seat.grant.holder, True)

@@ -14,7 +14,7 @@ from itertools import count, islice
 
 import httpx
 
-from palserver.triad.etcd.member_config import ELECTION_MS
+from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
 from tests.support.processes import ROOT, clean_environment, wait_until
 
 HOST = "127.0.0.1"
@@ -109,7 +109,7 @@ class Program:
 class Cluster:
     """The members ``etcd0``, ``etcd1`` and so on; they talk through ``relays``, if given."""
 
-    def __init__(self, folder, size=3, *, election_ms=ELECTION_MS, relays=None, flags=()):
+    def __init__(self, folder, size=3, *, election_ms=ELECTION_TIMEOUT_MS, relays=None, flags=()):
         self.ports = [free_port() for _ in range(size)]
         self.urls = [f"http://{HOST}:{port}" for port in self.ports]
         self.relays = relays

@@ -12,7 +12,7 @@ import httpx
 
 from palclient import ConfigError
 from palserver.cli import main
-from palserver.triad.configuration import read_tls
+from palserver.triad.configuration import load_client_tls
 from tests.support.etcd.cluster import PATH, free_port
 from tests.support.etcd.triad import LIMIT_S, Server, Triad
 from tests.support.processes import wait_until
@@ -94,7 +94,7 @@ def wait_until_whole(triad):
             ca, own = node.state / "etcd" / "anchors.pem", node.state / "etcd" / "member.pem"
         url = f"https://{node.host}:{triad.etcd_port}/v3/kv/range"
         with suppress(httpx.HTTPError, OSError, ConfigError):
-            tls = read_tls(ca, own, None)
+            tls = load_client_tls(ca, own, None)
             return httpx.post(url, json={"key": "AA=="}, verify=tls, trust_env=False).is_success
 
     for node in triad.nodes:

@@ -9,8 +9,8 @@ import httpx
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import read_key
 from palserver.cli import main
-from palserver.config.files.tls import use_chain
-from palserver.triad.etcd.key_certificates import derive
+from palserver.config.files.tls import load_chain_from_memory
+from palserver.triad.etcd.key_certificates import derive_member_credentials
 from tests.support.etcd.embedded import OwnTriad
 from tests.support.etcd.triad import LIMIT_S
 from tests.support.processes import wait_until
@@ -58,10 +58,12 @@ class KeyTriad(OwnTriad):
     def ask_member(self, node, path, *, by=None, **body):
         """Return the answer of a member to the holder of a server's key; nothing if it refuses."""
         by = by or node
-        own = derive(read_key(str(by.folder / "server.pem")).private, by.host, [node.request.key])
-        tls = ssl.create_default_context(cadata=own.anchors.decode())
+        own = derive_member_credentials(
+            read_key(str(by.folder / "server.pem")).private, by.host, [node.request.key]
+        )
+        tls = ssl.create_default_context(cadata=own.trust_anchors.decode())
         tls.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
-        use_chain(tls, own.chain, own.key, "the certificate")
+        load_chain_from_memory(tls, own.chain, own.key, "the certificate")
         url = f"https://{node.host}:{self.etcd_port}/v3/{path}"
         try:
             return httpx.post(url, json=body, verify=tls, trust_env=False).json()

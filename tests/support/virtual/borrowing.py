@@ -78,7 +78,7 @@ class Desk:
 
     def ignore_replaces(self):
         """Let the server, as older ones do, grant further seats where it should replace some."""
-        read_call = codec.read_call
+        read_call = codec.decode_request
 
         def read_older(*, body, **rest):
             known = {
@@ -86,7 +86,7 @@ class Desk:
             }
             return read_call(body=body and json.dumps(known).encode(), **rest)
 
-        self._patch(codec, "read_call", read_older)
+        self._patch(codec, "decode_request", read_older)
 
     def seats(self):
         """Return how many seats the server counts, and how many loans."""

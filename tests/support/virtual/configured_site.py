@@ -10,7 +10,7 @@ ACCESS_KEY = "0123456789abcdef0123456789abcdef"
 
 
 def settings_of(*flags):
-    return run.settings_of(cli._parse(["run", *map(str, flags)]))
+    return run.load_settings(cli._parse_args(["run", *map(str, flags)]))
 
 
 @pytest.fixture
@@ -32,9 +32,9 @@ def site(ini):
 
 
 def look(site, after_s=0.0):
-    site.run(site.admin.disk.look())
+    site.run(site.admin.file_monitor.look())
     site.wait(after_s)
-    site.run(site.admin.disk.look())
+    site.run(site.admin.file_monitor.look())
     return " ".join(site.warnings("files"))
 
 
@@ -43,4 +43,4 @@ def _nobody_answers(monkeypatch):
     async def ask(_addresses, **_):
         return []
 
-    monkeypatch.setattr("palserver.config.split_brain.status_probe.ask_servers", ask)
+    monkeypatch.setattr("palserver.config.split_brain.status_probe.probe_servers", ask)

@@ -4,14 +4,14 @@ import json
 from datetime import UTC, datetime
 
 from palclient import read_license_file, read_options_file
-from palserver.licensing.rules.option_rules import rules_of
-from palserver.licensing.rules.pool_lines import licensed_lines
+from palserver.licensing.rules.option_rules import build_option_rules
+from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.licensing.service import LicenseService
 from palserver.model.node_config import NodeConfig
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.requests import Checkout, Renew, Return
 from palserver.model.roles import Role
-from palserver.model.seats import Table, Version
+from palserver.model.seats import RecordVersion, SeatTable
 
 HEAD = "SERVER lic1 ANY 27000\nVENDOR acme\n"
 START = datetime(2030, 1, 1, tzinfo=UTC).timestamp()
@@ -25,7 +25,7 @@ class Master:
         self.now, self.term, self.usage = 0.0, 0, []
         self._ttl_s, self._policy = ttl_s, policy
         self._read(lines, options)
-        self.table = Table({}, now=0.0)
+        self.table = SeatTable({}, now=0.0)
         self.restart()
 
     def _read(self, lines, options):
@@ -34,8 +34,8 @@ class Master:
             read_options_file(options.encode()),
         )
         assert read.errors + rules.errors == ()
-        pools = licensed_lines(read)
-        self.rules = rules_of(rules, pools) if options else None
+        pools = build_pool_lines(read)
+        self.rules = build_option_rules(rules, pools) if options else None
         self.config = NodeConfig(
             role=Role.PRIMARY,
             triad=("27000@lic1",),
@@ -48,14 +48,14 @@ class Master:
     def restart(self):
         """Begin a new term with nothing but the stored records."""
         stored = json.loads(json.dumps(records_to_json(self.table.records())))
-        self.table = Table(self.config.features, records_from_json(stored), now=self.now)
+        self.table = SeatTable(self.config.features, records_from_json(stored), now=self.now)
         self.term += 1
-        self.next_version = Version(self.term, 1)
+        self.next_version = RecordVersion(self.term, 1)
         self.service = LicenseService(
             self.config,
             self.table,
             self,
-            failover=0.0,
+            failover_s=0.0,
             now=self.now,
             rules=self.rules,
             **self._policy,
@@ -66,21 +66,21 @@ class Master:
         self._read(lines, options)
         self.service.reconfigure(self.config, self.rules)
 
-    def unconfirmed_records(self):
+    def count_pending_records(self):
         """Every write is safe at once."""
         return 0
 
     def _write(self, records, usage):
         self.table.apply(records, self.now)
-        self.next_version = Version(self.term, self.next_version.op + 1)
+        self.next_version = RecordVersion(self.term, self.next_version.op + 1)
         self.usage += usage
 
     def ask(self, request):
         """Return the status or the name of the problem; `body` has the rest."""
-        decision = self.service.serve(request, waited_s=0.0, now=self.now)
-        self._write(decision.records, decision.usage)
-        self.body = decision.reply.body
-        return str(self.body.get("type", "")).rpartition(":")[2] or decision.reply.status
+        decision = self.service.handle_request(request, waited_s=0.0, now=self.now)
+        self._write(decision.records, decision.usage_events)
+        self.body = decision.response.body
+        return str(self.body.get("type", "")).rpartition(":")[2] or decision.response.status
 
     def take(self, name, who="ann", feature="A", count=1, version="0", **more):
         """Return the status, or the name of the problem. ``who`` is ``user[@host[@display]]``."""
@@ -102,10 +102,10 @@ class Master:
 
     def remove(self, feature, user, host=None, *, force=False):
         """Return how many checkouts were removed, and how many stay borrowed."""
-        ids = self.service.ids_of(feature, user, host)
-        decision = self.service.remove_ids(ids, force=force, now=self.now)
-        self._write(decision.records, decision.usage)
-        return {name: len(entries) for name, entries in decision.reply.body.items()}
+        ids = self.service.find_checkout_ids(feature, user, host)
+        decision = self.service.remove_checkouts(ids, force=force, now=self.now)
+        self._write(decision.records, decision.usage_events)
+        return {name: len(entries) for name, entries in decision.response.body.items()}
 
     def wait(self, seconds):
         """Let time pass, and free what has expired."""
@@ -118,4 +118,4 @@ class Master:
 
     def in_use(self):
         """Return the seats in use by feature."""
-        return {pool["feature"]: pool["in_use"] for pool in self.service.pools(self.now)}
+        return {pool["feature"]: pool["in_use"] for pool in self.service.summarize_pools(self.now)}

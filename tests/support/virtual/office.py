@@ -24,7 +24,7 @@ from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.platforms import clock
 from palclient.runtime import blocking_runner, file_io, process_exit, reentry, renewal_thread
 from palclient.runtime.flow_driver import FlowDriver
-from palserver.web.protocol import encoded
+from palserver.web.protocol import encode_outcome
 from palserver.wire import codec
 from tests.support.publisher_clock import set_publishers_clock
 from tests.support.virtual.license_cache import cache_license_checks
@@ -350,12 +350,14 @@ class Office:
         self.tick()
         asked, node = exchange.pending.request, site.node
         headers = [(name.lower().encode(), value.encode()) for name, value in asked.headers]
-        call = codec.read_call(
+        call = codec.decode_request(
             method=asked.method, path=asked.target, headers=headers, body=asked.body
         )
 
         async def answer():
-            reply = encoded(node, node.refuse_stranger(call, headers) or await node.call(call))
+            reply = encode_outcome(
+                node, node.reject_if_unauthorized(call, headers) or await node.handle_call(call)
+            )
             return node.guard.signer.sign((asked.method, asked.target, asked.body), headers, reply)
 
         reply = site.run(answer())

@@ -5,8 +5,8 @@ from datetime import date
 
 from palclient import read_license_file, read_options_file
 from palclient.licenses.validation import validate_files
-from palserver.licensing.rules.option_rules import rules_of
-from palserver.licensing.rules.pool_lines import licensed_lines
+from palserver.licensing.rules.option_rules import build_option_rules
+from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.virtual.master import HEAD, Master
 
 
@@ -21,8 +21,10 @@ class Orders(Master):
         ]
         verdict = validate_files(files, today=date(2030, 1, 1))
         assert verdict.errors == ()
-        pools = licensed_lines(verdict.license)
-        self.rules = rules_of(read_options_file(options.encode()), pools) if options else None
+        pools = build_pool_lines(verdict.license)
+        self.rules = (
+            build_option_rules(read_options_file(options.encode()), pools) if options else None
+        )
         self.config = replace(self.config, features=dict.fromkeys(pools, 0), lines=pools)
         self.taken = getattr(self, "taken", 0)
 
@@ -36,7 +38,9 @@ class Orders(Master):
 
     def pool(self, feature="A"):
         """Return what the usage report says of a feature."""
-        (found,) = (each for each in self.service.pools(self.now) if each["feature"] == feature)
+        (found,) = (
+            each for each in self.service.summarize_pools(self.now) if each["feature"] == feature
+        )
         return found
 
 

@@ -7,12 +7,12 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 from palserver import clock
-from palserver.config.files.loader import read_files
+from palserver.config.files.loader import load_files
 from palserver.config.host.license_lock import LicenseLock
 from palserver.config.settings import Settings
 from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
-from palserver.process import _open_node
+from palserver.process import _create_node
 from palserver.state_dir.debug_log import DebugLog
 
 HOUR_S, DAY_S = 3600.0, 86_400.0
@@ -37,7 +37,7 @@ class Site:
         self.node = None
         self._runner, self._context = asyncio.Runner(), contextvars.copy_context()
         virtual = clock.Clock(self.wall_s, lambda: self.true_s - self._booted_s)
-        self._context.run(clock.CURRENT.set, virtual)
+        self._context.run(clock.CLOCK_OVERRIDE.set, virtual)
 
     def __enter__(self):
         return self
@@ -69,17 +69,17 @@ class Site:
         return self
 
     async def _start(self):
-        files, folder = read_files(self.settings), self.settings.state_dir
+        files, folder = load_files(self.settings), self.settings.state_dir
         self._log, self._lock = DebugLog(folder, self.vendor), LicenseLock()
         self._installed = self._log.installed()
         self._installed.__enter__()
         port = files.server.port
-        self.node, self.admin = _open_node(self.settings, files, self._log, self._lock, port)
+        self.node, self.admin = _create_node(self.settings, files, self._log, self._lock, port)
         self._serving = asyncio.create_task(self.node.run())
-        await self.admin.former.look()
-        if not self.node.hold_cause:
-            await self.node.has_served.wait()
-        await self.admin.judge_start()
+        await self.admin.previous_servers.look()
+        if not self.node.suspension_reason:
+            await self.node.became_master.wait()
+        await self.admin.check_startup_config()
         await self.node.tick()
 
     def stop(self):
@@ -116,7 +116,7 @@ class Site:
         """Return the status, or the name of the problem; `body` has the rest."""
 
         async def call():
-            return await self.node.call(ClientCall(request=request))
+            return await self.node.handle_call(ClientCall(request=request))
 
         reply = self.run(call())
         self.body = reply.body
@@ -139,7 +139,7 @@ class Site:
 
     def in_use(self):
         """Count the held seats of F."""
-        return sum(pool["in_use"] for pool in self._context.run(self.node.pools))
+        return sum(pool["in_use"] for pool in self._context.run(self.node.pool_usage))
 
     def health(self):
         """Return the state that /healthz names."""

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from palserver.triad.etcd.client import Etcd
+from palserver.triad.etcd.client import EtcdClient
 from tests.support.etcd.contract import *  # noqa: F403
 
 
@@ -13,7 +13,7 @@ def run(etcd):
     """Run a check with a timeout so long that no request is sent twice."""
 
     async def run_check(check):
-        client = Etcd(etcd.urls, "/test/", timeout_s=300)
+        client = EtcdClient(etcd.urls, "/test/", timeout_s=300)
         try:
             await check(client)
         finally:

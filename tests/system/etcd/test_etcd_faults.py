@@ -7,13 +7,13 @@ from contextlib import closing
 
 import pytest
 
-from palserver.model.seats import DeadId, Version
-from palserver.triad.election.session import MASTER, EtcdSession
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.replication.lineage import Lineage
-from palserver.triad.replication.local_copy import LocalCopy
-from palserver.triad.replication.replica import Replica
-from palserver.triad.replication.rows import StoredTable
+from palserver.model.seats import CheckoutTombstone, RecordVersion
+from palserver.triad.election.session import MASTER_KEY, EtcdSession
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.replication.lineage import SeatTableLineage
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
+from palserver.triad.replication.replica import SeatTableReplica
+from palserver.triad.replication.rows import SeatTableCache
 from tests.support.etcd.cluster import Cluster, encoded
 from tests.support.etcd.relays import Relays
 from tests.support.etcd.triad import Triad, assert_doctor_says
@@ -181,23 +181,29 @@ def test_etcd_refuses_the_write_of_a_deposed_master(etcd, tmp_path):
     """G4, whatever its clock says."""
 
     async def run(copy):
-        client = Etcd(etcd.urls, "/test/", timeout_s=10)
-        session, replica = EtcdSession(client), Replica(client, copy, 60)
+        client = EtcdClient(etcd.urls, "/test/", timeout_s=10)
+        session, replica = EtcdSession(client), SeatTableReplica(client, copy, 60)
         try:
             await session.renew(60)
-            lineage = Lineage().elected(1, [], time.time(), Lineage().meta)
-            assert await session.elect("old", Lineage(), lineage)
-            replica.stored = StoredTable()
-            replica.apply(lineage.rows())
-            await replica.write([DeadId(id="a", version=Version(1, 1))], session.fence())
-            await client.transact([client.put(MASTER, None)])
-            await client.transact([client.put(MASTER, b"new")])
+            lineage = SeatTableLineage().with_new_term(1, [], time.time(), SeatTableLineage().meta)
+            assert await session.acquire_master_key("old", SeatTableLineage(), lineage)
+            replica.cache = SeatTableCache()
+            replica.apply(lineage.to_rows())
+            await replica.write(
+                [CheckoutTombstone(id="a", version=RecordVersion(1, 1))],
+                session.fencing_condition(),
+            )
+            await client.transact([client.put_op(MASTER_KEY, None)])
+            await client.transact([client.put_op(MASTER_KEY, b"new")])
             with pytest.raises(EtcdError, match="no longer the master"):
-                await replica.write([DeadId(id="b", version=Version(1, 2))], session.fence())
+                await replica.write(
+                    [CheckoutTombstone(id="b", version=RecordVersion(1, 2))],
+                    session.fencing_condition(),
+                )
         finally:
             await client.close()
 
-    with closing(LocalCopy(tmp_path)) as copy:
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
         asyncio.run(run(copy))
 
 

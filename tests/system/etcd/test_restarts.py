@@ -2,7 +2,7 @@
 
 import shutil
 
-from palserver.triad.prefix import MEMORY
+from palserver.triad.prefix import PREFIX_FILE
 from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.maintenance import site  # noqa: F401
 from tests.support.etcd.triad import LIMIT_S, Triad, assert_kept
@@ -21,11 +21,11 @@ def test_a_triad_keeps_its_prefix_when_the_vendor_changes(triad):
     triad.start()
     loan = triad.take(for_s=3600).body
     first, second, third = triad.nodes
-    wait_until((second.state / MEMORY).exists, "the memory", LIMIT_S)
+    wait_until((second.state / PREFIX_FILE).exists, "the memory", LIMIT_S)
     prefix = f"/palserver/{triad.vendor}/"
     rename_vendor(triad)
     triad.close()
-    (second.state / MEMORY).unlink()
+    (second.state / PREFIX_FILE).unlink()
     shutil.rmtree(third.state)
     second.restart()
     second_alone = f"keys in etcd below {prefix}"
@@ -33,7 +33,7 @@ def test_a_triad_keeps_its_prefix_when_the_vendor_changes(triad):
     triad.start(third)
     triad.start(first)
     assert_kept(triad, loan)
-    assert all(prefix in (node.state / MEMORY).read_text() for node in (second, third))
+    assert all(prefix in (node.state / PREFIX_FILE).read_text() for node in (second, third))
 
 
 def test_a_new_server_that_starts_first_joins_the_others_later(triad):
@@ -41,7 +41,7 @@ def test_a_new_server_that_starts_first_joins_the_others_later(triad):
     triad.start()
     first, second, third = triad.nodes
     for node in first, second:
-        wait_until((node.state / MEMORY).exists, "the memory", LIMIT_S)
+        wait_until((node.state / PREFIX_FILE).exists, "the memory", LIMIT_S)
     rename_vendor(triad)
     triad.close()
     shutil.rmtree(third.state)

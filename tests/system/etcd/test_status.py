@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from palserver.model.roles import ROLES
-from palserver.triad.etcd.health import TWO_LOST
+from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.keyed_triad import KeyTriad, wait_for_warning
 from tests.support.etcd.triad import LIMIT_S, assert_kept
@@ -61,10 +61,10 @@ def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
     survivor, *lost = triad.nodes
     for node in lost:
         node.kill()
-    wait_for_warning(survivor, TWO_LOST)
+    wait_for_warning(survivor, REBUILD_MANAGED_ADVICE)
     triad.nodes[1:] = [triad.new_server(role) for role in ROLES[1:]]
     triad.write_license()
-    assert TWO_LOST in survivor.administer("reread").stderr
+    assert REBUILD_MANAGED_ADVICE in survivor.administer("reread").stderr
     wait_for_warning(survivor, "two machines that the license does not name")
     assert "firewall" not in survivor.warnings()
     survivor.stop()

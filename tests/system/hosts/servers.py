@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any, Self
 
 from fakeserver.model.errors import FakeTriadError
-from fakeserver.model.license_files import written_license
+from fakeserver.model.license_files import generate_license
 from fakeserver.model.timing import default_ttl_s
-from fakeserver.runtime.journal import Journal, merged, read_entries
+from fakeserver.runtime.journal import Journal, merge_journals, read_entries
 from palserver.model.roles import ROLES
 from tests.support.processes import clean_environment
 from tests.system.hosts.machines import Machine, Network
@@ -107,7 +107,7 @@ class Triad:
         self.servername = ",".join(f"{PORT}@{each.name}" for each in machines)
         license_file = folder / "license.dat"
         names = [(each.name, PORT) for each in machines]
-        license_file.write_text(written_license(names, features, primary_is_master=True), "ascii")
+        license_file.write_text(generate_license(names, features, primary_is_master=True), "ascii")
         command = [sys.executable, "-m", "fakeserver", "--listen", "--license", str(license_file)]
         command += ["--heartbeat", f"{heartbeat_s:g}", "--state-dir"]
         secret = os.urandom(16).hex()
@@ -144,7 +144,7 @@ class Triad:
     @property
     def journal(self) -> Journal:
         """What happened so far, on all machines."""
-        return merged(read_entries(node.folder, node=node.role) for node in self.nodes)
+        return merge_journals(read_entries(node.folder, node=node.role) for node in self.nodes)
 
     def heal(self) -> None:
         """Repair the network, and continue frozen servers. Killed ones stay down."""

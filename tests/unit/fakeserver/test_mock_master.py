@@ -14,7 +14,7 @@ import pytest
 import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, SeatsTaken
-from palserver.licensing.handlers.usage_report import PAGE_LIMIT
+from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 
 SERVERS = "27000@a,27001@b,27002@c"
 FIRST, SECOND, THIRD = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))
@@ -166,7 +166,7 @@ def test_wrong_arguments_are_refused(arguments: dict[str, object], message: str)
 
 def test_a_usage_report_of_several_pages_is_complete() -> None:
     """The number of the page is in the query, which the mock once dropped."""
-    seats = PAGE_LIMIT + 1
+    seats = MAX_PAGE_ENTRIES + 1
     transport = httpx.MockTransport(fakeserver.answer({"X": seats}))
     with Client("27000@a", transport=transport) as client:
         leases = [client.checkout("X") for _ in range(seats)]

@@ -13,7 +13,14 @@ import pytest
 
 from fakeserver import FakeTriad
 from fakeserver.faults.behavior import Behavior, Delivery, Tls
-from fakeserver.faults.catalog import FAULTS, added, from_json, read_fault, to_json, without
+from fakeserver.faults.catalog import (
+    FAULTS,
+    from_json,
+    read_fault,
+    to_json,
+    with_fault,
+    without_fault,
+)
 from fakeserver.faults.overloaded import Overloaded
 from fakeserver.faults.settings import Text
 from palclient import Client, TriadUnavailable
@@ -82,8 +89,8 @@ def test_a_fault_with_two_names_is_one_fault(old: str, new: str) -> None:
     settings = {"latency_s": 1} if new == "latency" else {}
     first, second = read_fault(old, settings), read_fault(new, settings)
     assert (first.name, second.name) == (old, new)
-    assert added([first], second) == (second,)
-    assert without([first], new) == without([second], old) == ()
+    assert with_fault([first], second) == (second,)
+    assert without_fault([first], new) == without_fault([second], old) == ()
 
 
 @pytest.mark.parametrize("name", sorted(FAULTS))

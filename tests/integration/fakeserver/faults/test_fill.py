@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from fakeserver import FakeTriad
-from fakeserver.faults.synthetic_holders import SyntheticHolders
+from fakeserver.faults.synthetic_holders import SyntheticSeatHolder
 from fakeserver.model.events import Answer
 from palserver.model.requests import Checkout, Renew, Request
 from tests.integration.fakeserver.faults.outside import in_use, take
@@ -56,5 +56,5 @@ def test_the_first_seats_are_renewed_while_a_large_pool_is_filled() -> None:
         pools = [{"feature": "X", "total": 5_000, "in_use": 0}]
         return Answer(token=0, status=200, body={"features": pools, "results": results})
 
-    asyncio.run(SyntheticHolders(ask, ttl_s=60).fill("X", "a"))
+    asyncio.run(SyntheticSeatHolder(ask, ttl_s=60).fill("X", "a"))
     assert len(ages) == 5

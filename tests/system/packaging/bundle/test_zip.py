@@ -12,7 +12,7 @@ import pytest
 import trustme
 
 from palserver.config.files import tls
-from palserver.triad.configuration import read_tls
+from palserver.triad.configuration import load_client_tls
 from tests.support.systems import needs_linux, needs_posix
 from tools.bundle.__main__ import check_glibc, find_etcd, write_zip
 from tools.bundle.licenses import find_parts, write_licenses
@@ -62,12 +62,12 @@ def test_etcd_comes_with_its_license_and_another_program_is_refused(tmp_path):
 @needs_linux("the places of its authorities")
 def test_the_zip_trusts_the_authorities_of_the_system_for_etcd(tmp_path, monkeypatch):
     def trusted():
-        return [str(each["subject"]) for each in read_tls(None, None, None).get_ca_certs()]
+        return [str(each["subject"]) for each in load_client_tls(None, None, None).get_ca_certs()]
 
     for name in "system", "named":
         trustme.CA(organization_name=name).cert_pem.write_to_path(tmp_path / name)
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    monkeypatch.setattr(tls, "SYSTEM_AUTHORITIES", [tmp_path / "absent", tmp_path / "system"])
+    monkeypatch.setattr(tls, "SYSTEM_CA_BUNDLES", [tmp_path / "absent", tmp_path / "system"])
     monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: pytest.fail("builder's"))
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
     assert ["'system'" in each for each in trusted()] == [True]

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from fakeserver.backends.triad_config import checked_features
+from fakeserver.backends.triad_config import validate_features
 from palclient.platforms.machine import read_memory_bytes
 
 
 def test_pools_may_be_as_large_as_the_memory_of_three_nodes_allows() -> None:
     """Limits from memory, not from a constant."""
     most = read_memory_bytes() // 3072
-    assert checked_features({"X": most - 1, "Y": 1}) == {"X": most - 1, "Y": 1}
+    assert validate_features({"X": most - 1, "Y": 1}) == {"X": most - 1, "Y": 1}
     with pytest.raises(ValueError, match=f"the memory of this machine holds {most} at most"):
-        checked_features({"X": most, "Y": 1})
+        validate_features({"X": most, "Y": 1})

@@ -10,9 +10,9 @@ import pytest
 import trustme
 
 from fakeserver import FakeTriadError
-from fakeserver.__main__ import _parser, _plan, _settings, main
-from fakeserver.backends.credentials import given_credentials, shared_secret
-from fakeserver.model.config import Settings
+from fakeserver.__main__ import _build_node_settings, _load_triad_config, _parser, main
+from fakeserver.backends.credentials import build_node_credentials, load_shared_secret
+from fakeserver.model.config import NodeSettings
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -28,9 +28,9 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def test_all_nodes_of_a_user_have_one_secret(state: Path) -> None:
     """The first node creates it, readable by its owner only."""
-    first = shared_secret()
+    first = load_shared_secret()
     assert len(first) == 32
-    assert shared_secret() == first
+    assert load_shared_secret() == first
     (path,) = (path for path in state.rglob("*") if path.is_file())
     if sys.platform != "win32":
         assert path.stat().st_mode & 0o777 == 0o600
@@ -38,14 +38,14 @@ def test_all_nodes_of_a_user_have_one_secret(state: Path) -> None:
     for role in ("primary", "secondary", "tertiary"):
         given = ["--node", role, "--triad", servers, "--state-dir", str(state / role)]
         options = _parser().parse_args([*given, "--feature", "X=1"])
-        settings = _settings(options, _plan(options), role)
+        settings = _build_node_settings(options, _load_triad_config(options), role)
         assert settings.credentials.secret == first
 
 
 def test_the_environment_can_have_the_secret(monkeypatch: pytest.MonkeyPatch, state: Path) -> None:
     """For nodes of several users."""
     monkeypatch.setenv("FAKESERVER_SECRET", "0123456789abcdef")
-    assert shared_secret() == "0123456789abcdef"
+    assert load_shared_secret() == "0123456789abcdef"
     assert not list(state.iterdir())
 
 
@@ -53,7 +53,7 @@ def test_a_secret_that_can_be_guessed_is_refused(monkeypatch: pytest.MonkeyPatch
     """The message does not repeat it."""
     monkeypatch.setenv("FAKESERVER_SECRET", "12345")
     with pytest.raises(FakeTriadError, match="at least 16") as caught:
-        shared_secret()
+        load_shared_secret()
     assert "12345" not in str(caught.value)
 
 
@@ -61,7 +61,7 @@ def test_without_a_place_for_the_secret_the_error_says_what_to_do(state: Path) -
     """One line, no traceback."""
     (state / "fakeserver").write_text("")
     with pytest.raises(FakeTriadError, match="Set FAKESERVER_SECRET"):
-        shared_secret()
+        load_shared_secret()
 
 
 # ----------------------------------------------------------------------------------- certificates
@@ -69,7 +69,7 @@ def test_without_a_place_for_the_secret_the_error_says_what_to_do(state: Path) -
 AUTHORITY = trustme.CA()
 
 
-def settings_of(folder: Path, issued: trustme.LeafCert, key: trustme.LeafCert) -> Settings:
+def settings_of(folder: Path, issued: trustme.LeafCert, key: trustme.LeafCert) -> NodeSettings:
     """Return the settings of a node at 127.0.0.1 with a certificate and a key."""
     AUTHORITY.cert_pem.write_to_path(folder / "ca.pem")
     issued.cert_chain_pems[0].write_to_path(folder / "server.crt")
@@ -82,7 +82,7 @@ def settings_of(folder: Path, issued: trustme.LeafCert, key: trustme.LeafCert) -
             *("--tls-ca", str(folder / "ca.pem"), "--feature", "X=1"),
         ]
     )
-    return _settings(options, _plan(options), "primary")
+    return _build_node_settings(options, _load_triad_config(options), "primary")
 
 
 def test_a_whole_triad_has_no_options_of_one_node(capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,4 +130,4 @@ def test_the_key_of_another_certificate_is_told(tmp_path: Path) -> None:
 def test_a_certificate_without_an_authority_is_wrong_usage() -> None:
     """The servers could not know each other."""
     with pytest.raises(ValueError, match="--tls-cert and --tls-ca"):
-        given_credentials("server.crt", "", "")
+        build_node_credentials("server.crt", "", "")

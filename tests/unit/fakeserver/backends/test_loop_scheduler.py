@@ -23,7 +23,7 @@ from fakeserver.backends.loop_scheduler import (
     LoopScheduler,
     OneShotEvent,
     ScheduledLoop,
-    SteppedLoop,
+    SingleStepEventLoop,
 )
 
 LIMIT_S = 10.0
@@ -51,7 +51,7 @@ class RunningLoop:
     def hold(self) -> None:
         """Suspend the loop, and wait until it is suspended."""
         held = module.OneShotEvent()
-        self.scheduler.call(partial(self.scheduled.hold, held))
+        self.scheduler.call_soon(partial(self.scheduled.suspend, held))
         assert held.wait(LIMIT_S)
 
 
@@ -144,29 +144,29 @@ def test_a_suspended_loop_does_nothing_while_the_others_run() -> None:
         other = RunningLoop(scheduler, listen("other"))
         other.wait()
         assert calls == ["other"]
-        scheduler.call(held.scheduled.release)
+        scheduler.call_soon(held.scheduled.resume)
         held.wait()
     assert sorted(calls) == ["called", "late", "other"]
 
 
 def test_a_turn_returns_the_time_until_the_next_timer() -> None:
     """A turn runs only what is due at its start. Overdue timers are not missed."""
-    loop = SteppedLoop()
+    loop = SingleStepEventLoop()
     calls: list[str] = []
     try:
-        assert loop.take_turn() is None
+        assert loop.step() is None
         loop.call_soon(lambda: loop.call_soon(calls.append, "soon"))
-        assert loop.take_turn() == 0.0
+        assert loop.step() == 0.0
         assert calls == []
-        assert loop.take_turn() == 0.0
+        assert loop.step() == 0.0
         assert calls == ["soon"]
-        assert loop.take_turn() is None
+        assert loop.step() is None
         later = loop.call_later(60.0, calls.append, "later")
-        idle_s = loop.take_turn()
+        idle_s = loop.step()
         assert idle_s is not None
         assert later.when() - loop.time() <= idle_s <= 60.0
         loop.call_at(loop.time() - 1.0, calls.append, "overdue")
-        loop.take_turn()
+        loop.step()
         assert calls == ["soon", "overdue"]
         assert loop.run_until_complete(asyncio.sleep(0, "as any loop")) == "as any loop"
     finally:
@@ -175,13 +175,13 @@ def test_a_turn_returns_the_time_until_the_next_timer() -> None:
 
 def test_the_clock_stands_still_in_a_turn() -> None:
     """Otherwise a timer could become due between the calculation of the wait and the wait."""
-    loop = SteppedLoop()
+    loop = SingleStepEventLoop()
     seen: list[float] = []
     try:
         for _ in range(2):
             loop.call_soon(lambda: seen.append(loop.time()))
             loop.call_soon(time.sleep, 0.04)  # more than a tick of any clock
-        loop.take_turn()
+        loop.step()
         assert seen[0] == seen[1] < loop.time()
     finally:
         loop.close()
@@ -203,19 +203,19 @@ def test_a_loop_is_suspended_at_once() -> None:
         part = RunningLoop(scheduler, run())
         assert begun.wait(LIMIT_S)
         queued = threading.Event()
-        scheduler.call(lambda: queued.wait(LIMIT_S))
+        scheduler.call_soon(lambda: queued.wait(LIMIT_S))
         held = module.OneShotEvent()
-        scheduler.call(partial(part.scheduled.hold, held))
-        scheduler.call(lambda: seen.append(len(turns)))
+        scheduler.call_soon(partial(part.scheduled.suspend, held))
+        scheduler.call_soon(lambda: seen.append(len(turns)))
         queued.set()
         assert held.wait(LIMIT_S)
         for _ in range(3):
             fence = threading.Event()
-            scheduler.call(fence.set)
+            scheduler.call_soon(fence.set)
             assert fence.wait(LIMIT_S)
         assert len(turns) == seen[0]
-        scheduler.call(lambda: setattr(part.scheduled, "due_s", float("inf")))
-        scheduler.call(part.scheduled.release)
+        scheduler.call_soon(lambda: setattr(part.scheduled, "due_s", float("inf")))
+        scheduler.call_soon(part.scheduled.resume)
         part.wait()
     assert part.error is None
 
@@ -245,7 +245,7 @@ def test_a_suspended_loop_does_not_wake_the_thread(monkeypatch: pytest.MonkeyPat
         there.send(b"late")
         RunningLoop(scheduler, asyncio.sleep(0.05)).wait()
         assert len(waits) < 50
-        scheduler.call(held.scheduled.release)
+        scheduler.call_soon(held.scheduled.resume)
         held.wait()
 
 
@@ -274,7 +274,7 @@ def test_an_error_in_a_queued_function_ends_no_loop(caplog: pytest.LogCaptureFix
         await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
-        scheduler.put(lambda: 1 // 0)
+        scheduler.enqueue(lambda: 1 // 0)
         RunningLoop(scheduler, last()).wait()
     assert "ZeroDivisionError" in caplog.text
 
@@ -323,9 +323,9 @@ def test_close_on_the_own_thread_does_not_wait(caplog: pytest.LogCaptureFixture)
     scheduler.start()
     waited: list[bool] = []
     closed = OneShotEvent()
-    scheduler.put(lambda: waited.append(scheduler.wait(OneShotEvent(), LIMIT_S)))
-    scheduler.put(scheduler.close)
-    scheduler.call(closed.set)
+    scheduler.enqueue(lambda: waited.append(scheduler.wait(OneShotEvent(), LIMIT_S)))
+    scheduler.enqueue(scheduler.close)
+    scheduler.call_soon(closed.set)
     assert closed.wait(LIMIT_S)
     scheduler._thread.join(LIMIT_S)
     assert (waited, scheduler.is_closed, caplog.text) == ([False], True, "")
@@ -341,13 +341,13 @@ def test_functions_queued_after_the_end_run_on_wake() -> None:
             begun.set()
             await asyncio.Event().wait()
         finally:
-            scheduler.put(lambda: calls.append("as it ends"))
+            scheduler.enqueue(lambda: calls.append("as it ends"))
 
     with running_scheduler() as scheduler:
         RunningLoop(scheduler, stay())
         assert begun.wait(LIMIT_S)
     assert calls == ["as it ends"]
-    scheduler.call(lambda: calls.append("late"))
+    scheduler.call_soon(lambda: calls.append("late"))
     assert calls == ["as it ends", "late"]
 
 
@@ -355,11 +355,11 @@ def test_a_timer_within_the_clock_resolution_is_not_delayed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The resolution is 15 ms on Windows. asyncio runs such timers in the current turn."""
-    loop = SteppedLoop()
+    loop = SingleStepEventLoop()
     try:
         loop.call_later(1.0, lambda: None)
         monkeypatch.setattr(module, "RESOLUTION_S", 2.0)
-        assert loop.take_turn() == 0.0
+        assert loop.step() == 0.0
     finally:
         loop.close()
 

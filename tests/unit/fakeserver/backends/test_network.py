@@ -13,12 +13,12 @@ import pytest
 
 from fakeserver import FakeTriadError
 from fakeserver.__main__ import main
-from fakeserver.backends.network import Host, find_host, own_hostids
-from fakeserver.backends.triad_config import TriadOptions, plan_triad
+from fakeserver.backends.network import ResolvedServerHost, find_local_host, list_local_hostids
+from fakeserver.backends.triad_config import TriadOptions, build_triad_config
 from palclient.text.lexical import normalize_host
 from palserver.model.roles import Role
 from palserver.wire.codec import Refused
-from palserver.wire.guard import Guard
+from palserver.wire.guard import RequestGuard
 
 HERE = "127.0.0.1"
 # These are for documentation, and no machine has them (RFC 5737).
@@ -35,10 +35,10 @@ def license_file(folder: Path, *servers: str) -> Path:
     return path
 
 
-def found(folder: Path, *servers: str, node: str | None = None) -> Host:
+def found(folder: Path, *servers: str, node: str | None = None) -> ResolvedServerHost:
     """Return the host that a machine with the host ID ``OWN`` finds to be itself."""
     options = TriadOptions(license_file=license_file(folder, *servers), is_on_network=True)
-    return find_host(plan_triad(options), OWN, node)
+    return find_local_host(build_triad_config(options), OWN, node)
 
 
 @pytest.mark.parametrize("hostid", [*OWN, "ANY", f"INTERNET={HERE}", f"0A0027000009 {OWN[0]}"])
@@ -51,7 +51,12 @@ def test_the_role_follows_from_address_and_host_id(
         hostid = f'"{hostid}"'
     servers = (f"{ELSEWHERE[0]} ANY 27000", f"{HERE} {hostid} 27001", f"{ELSEWHERE[1]} ANY 27000")
     host = found(tmp_path, *servers, node=node)
-    assert (host.role, host.name, host.port, host.own) == (Role.SECONDARY, HERE, 27001, HERE)
+    assert (host.role, host.name, host.port, host.local_address) == (
+        Role.SECONDARY,
+        HERE,
+        27001,
+        HERE,
+    )
 
 
 @pytest.mark.parametrize(
@@ -82,7 +87,7 @@ def test_a_machine_with_several_lines_needs_the_role(tmp_path: Path) -> None:
 
 def test_the_name_of_this_machine_is_a_host_id() -> None:
     """A given one replaces only the Ethernet addresses."""
-    assert own_hostids(OWN) == (*OWN, f"HOSTNAME={socket.gethostname()}")
+    assert list_local_hostids(OWN) == (*OWN, f"HOSTNAME={socket.gethostname()}")
 
 
 @pytest.mark.parametrize(
@@ -152,17 +157,17 @@ def test_without_listen_it_says_what_it_plays(
 def test_a_node_on_the_network_knows_its_names(name: str) -> None:
     """A page of the web that leads to it has another one."""
     names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
-    guard = Guard(names=frozenset(map(normalize_host, names)))
-    guard.check([(b"host", f"{name}:27000".encode())])
+    guard = RequestGuard(names=frozenset(map(normalize_host, names)))
+    guard.check_host_and_origin([(b"host", f"{name}:27000".encode())])
     for stranger in ("10.77.0.2.web.example", "lic1.web.example", "wiki"):
-        guard.check([(b"host", stranger.encode()), (b"sec-palclient", b"1")])
+        guard.check_host_and_origin([(b"host", stranger.encode()), (b"sec-palclient", b"1")])
         with pytest.raises(Refused, match="is not this license server"):
-            guard.check([(b"host", stranger.encode())])
+            guard.check_host_and_origin([(b"host", stranger.encode())])
 
 
 @pytest.mark.parametrize("origin", [b"null", b"file://", b"http://wiki", b"http://localhost:3000"])
 def test_a_node_refuses_each_other_origin(origin: bytes) -> None:
     host = b"host", b"localhost:27000"
-    Guard().check([host, (b"origin", b"http://localhost:27000")])
+    RequestGuard().check_host_and_origin([host, (b"origin", b"http://localhost:27000")])
     with pytest.raises(Refused, match="Origin"):
-        Guard().check([host, (b"origin", origin)])
+        RequestGuard().check_host_and_origin([host, (b"origin", origin)])

@@ -23,7 +23,7 @@ def test_a_pipe_is_not_closed_while_another_thread_reads_a_reply(
     node = SubprocessNode(unused, unused, spawner=unused, reaper=None)
     process: Any = SimpleNamespace(pid=0, stdin=None, stdout=stdout)
     node._process = process
-    release = threading.Thread(target=node._release)
+    release = threading.Thread(target=node._clean_up_process)
 
     def has_more(_pipe: int, _limit_s: float) -> bool:
         release.start()

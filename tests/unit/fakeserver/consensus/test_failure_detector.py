@@ -7,11 +7,11 @@ from dataclasses import replace
 from fakeserver.consensus.failure_detector import (
     RECENT_INTERVALS,
     FailureDetector,
-    detector_at_start,
+    create_failure_detector,
 )
 from fakeserver.model.peer_messages import Heartbeat
-from palserver.licensing.tracking.queue import WaitQueue
-from palserver.model.long_poll import MasterHint, ParkedRequests
+from palserver.licensing.tracking.queue import CheckoutWaitQueue
+from palserver.model.long_poll import LongPollQueue, MasterHint
 from palserver.model.requests import Checkout, ClientCall
 from palserver.model.roles import Role
 from tests.support.virtual_triad import (
@@ -26,7 +26,7 @@ from tests.support.virtual_triad import (
 
 def knows(master: Role, term: int, *, by: Role, at: float) -> FailureDetector:
     """Return the state of the tertiary after one heartbeat that names a master."""
-    return detector_at_start(TERTIARY, HEARTBEAT_S, FAILOVER_S).saw_master(
+    return create_failure_detector(TERTIARY, HEARTBEAT_S, FAILOVER_S).with_reported_master(
         beat(by, master, term), at
     )
 
@@ -50,7 +50,7 @@ def test_a_heartbeat_about_an_older_master_does_not_hide_a_newer_one() -> None:
     """T9: a node that was disconnected still names the master of an old term."""
     known = (
         knows(SECONDARY, 3, by=SECONDARY, at=10.0)
-        .saw_master(beat(PRIMARY, PRIMARY, 2), 10.1)
+        .with_reported_master(beat(PRIMARY, PRIMARY, 2), 10.1)
         .known_master(10.1)
     )
     assert known is not None
@@ -84,22 +84,24 @@ def test_a_newer_term_makes_a_node_forget_an_older_master_and_no_other() -> None
 
 def test_parked_requests_are_taken_once() -> None:
     """Protocol, Parking: the first license service serves them, and the next one does not."""
-    parked = ParkedRequests()
+    parked = LongPollQueue()
     call = ClientCall(token=1, request=checkout("a"), park_s=5.0)
     assert (
-        parked.admit(call, MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0)
+        parked.enqueue_or_reject(
+            call, MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0
+        )
         is None
     )
-    assert [each.call for each in parked.take_oldest()] == [call]
-    assert parked.take_oldest() == ()
+    assert [each.call for each in parked.pop_oldest()] == [call]
+    assert parked.pop_oldest() == ()
 
 
 def test_a_place_takes_no_number_that_is_in_use() -> None:
     """The number identifies the record. With one number for two places, one would be lost."""
-    queue = WaitQueue(())
-    places = [queue.join(checkout(name)) for name in "abc"]
-    queue.leave("b")
-    places.append(queue.join(checkout("d")))
+    queue = CheckoutWaitQueue(())
+    places = [queue.enqueue(checkout(name)) for name in "abc"]
+    queue.remove("b")
+    places.append(queue.enqueue(checkout("d")))
     assert [place and place.index for place in places] == [0, 1, 2, 1]
 
 

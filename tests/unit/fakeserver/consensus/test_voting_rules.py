@@ -11,23 +11,23 @@ import pytest
 
 from fakeserver.consensus import voting_rules
 from fakeserver.consensus.durable_state import DurableState
-from fakeserver.consensus.failure_detector import detector_at_start
+from fakeserver.consensus.failure_detector import create_failure_detector
 from fakeserver.consensus.states import ReplicaState
-from fakeserver.consensus.vote_exchange import Voting
+from fakeserver.consensus.vote_exchange import ElectionManager
 from fakeserver.consensus.voting_rules import VoterState
 from fakeserver.model.events import DiskImage, PeerCall, PeerReply, SaveBallot
 from fakeserver.model.peer_messages import (
-    Append,
-    AppendReply,
+    AppendRequest,
+    AppendResponse,
+    HandoverRequest,
     Heartbeat,
-    HeartbeatReply,
-    Transfer,
-    VoteAsk,
-    VoteReply,
+    HeartbeatResponse,
+    VoteRequest,
+    VoteResponse,
 )
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
-from palserver.model.timing import LEASE_SHARE, LONG_AGO, NEVER, failover_s
+from palserver.model.timing import LONG_AGO, MASTER_LEASE_FRACTION, NEVER, failover_s
 from tests.support.virtual_triad import (
     FAILOVER_S,
     HOLDER,
@@ -38,7 +38,12 @@ from tests.support.virtual_triad import (
     VirtualTriad,
 )
 
-AWAKE = VoterState(waits_until=LONG_AGO, lacks_until=LONG_AGO, lost=False, fresh=False)
+AWAKE = VoterState(
+    startup_delay_until=LONG_AGO,
+    lost_leases_expire_at=LONG_AGO,
+    may_have_lost_records=False,
+    started_empty=False,
+)
 BALLOT = SaveBallot(cluster="c1", term=5, voted_for=PRIMARY, incarnation=1)
 STEP_S = 0.01
 
@@ -51,23 +56,23 @@ def verdict(
     term: int = 6,
     history: bool = True,
     leading_until: float = LONG_AGO,
-) -> voting_rules.Verdict:
+) -> voting_rules.VoteDecision:
     """Return the decision of a voter at time 100."""
-    ask = VoteAsk(sender=sender, cluster="c1", term=0, asked_term=term, has_history=history)
+    ask = VoteRequest(sender=sender, cluster="c1", term=0, asked_term=term, has_history=history)
     return voting_rules.decide_vote(
         ask,
         ballot=ballot,
         voter=voter,
-        history=history,
+        has_history=history,
         leading_until=leading_until,
-        failover=FAILOVER_S,
+        failover_s=FAILOVER_S,
         now=100.0,
     )
 
 
-def vote(sender: Role, *, early: bool = False) -> VoteReply:
+def vote(sender: Role, *, early: bool = False) -> VoteResponse:
     """Return a granted vote."""
-    return VoteReply(
+    return VoteResponse(
         sender=sender,
         cluster="c1",
         term=6,
@@ -134,21 +139,23 @@ def may_ask_at(role: Role, *, heard: Role) -> float:
     """Return from when a node may ask for votes that has heard another one since 99.9."""
     config = VirtualTriad().hosts[role].config
     durable = DurableState(config, DiskImage(), failover_s=FAILOVER_S, now=90.0)
-    voting = Voting(role, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
-    detector = detector_at_start(role, 0.1, FAILOVER_S).heard(vote(heard), 99.9, is_reply=True)
+    voting = ElectionManager(role, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
+    detector = create_failure_detector(role, 0.1, FAILOVER_S).with_message(
+        vote(heard), 99.9, is_response=True
+    )
     return voting.next_election_at(detector, 100.0)
 
 
 def test_a_voter_respects_a_live_master_for_e_and_says_how_long() -> None:
     """E1: stickiness."""
-    heard = AWAKE.heard(PRIMARY, 99.9)
+    heard = AWAKE.with_master_seen(PRIMARY, 99.9)
     assert verdict(voter=heard).retry_s == pytest.approx(FAILOVER_S - 0.1)
-    assert verdict(voter=AWAKE.heard(PRIMARY, 100.0 - FAILOVER_S)).granted
+    assert verdict(voter=AWAKE.with_master_seen(PRIMARY, 100.0 - FAILOVER_S)).granted
 
 
 def test_a_master_that_asks_for_a_new_term_serves_no_longer_in_its_old_one() -> None:
     """E1: a master that asks for votes does not count as a live master for itself."""
-    assert verdict(voter=AWAKE.heard(SECONDARY, 99.9)).granted
+    assert verdict(voter=AWAKE.with_master_seen(SECONDARY, 99.9)).granted
 
 
 def test_a_master_does_not_vote_while_its_lease_lasts() -> None:
@@ -160,7 +167,7 @@ def test_a_master_does_not_vote_while_its_lease_lasts() -> None:
 
 def test_after_a_restart_a_node_waits_e_before_it_votes() -> None:
     """E2: it may have heard a master just before the restart."""
-    waiting = replace(AWAKE, waits_until=100.2)
+    waiting = replace(AWAKE, startup_delay_until=100.2)
     assert verdict(voter=waiting).retry_s == pytest.approx(0.2)
 
 
@@ -171,7 +178,12 @@ def test_in_term_0_a_node_votes_at_once_for_the_primary_in_term_1_and_for_nothin
     sender: Role, term: int, *, granted: bool
 ) -> None:
     """E2."""
-    fresh = VoterState(waits_until=100.2, lacks_until=101.0, lost=False, fresh=True)
+    fresh = VoterState(
+        startup_delay_until=100.2,
+        lost_leases_expire_at=101.0,
+        may_have_lost_records=False,
+        started_empty=True,
+    )
     given = verdict(
         ballot=replace(BALLOT, term=0, voted_for=None),
         voter=fresh,
@@ -184,7 +196,9 @@ def test_in_term_0_a_node_votes_at_once_for_the_primary_in_term_1_and_for_nothin
 
 def test_a_node_that_lost_records_waits_for_the_longest_lease() -> None:
     """E2: the leases that it forgot have expired by then."""
-    assert verdict(voter=replace(AWAKE, lost=True, lacks_until=100.7)).retry_s == pytest.approx(0.7)
+    assert verdict(
+        voter=replace(AWAKE, may_have_lost_records=True, lost_leases_expire_at=100.7)
+    ).retry_s == pytest.approx(0.7)
 
 
 @pytest.mark.parametrize("history", [True, False])
@@ -192,7 +206,7 @@ def test_a_fresh_disk_in_a_triad_with_a_past_counts_as_one_that_lost_records(
     *, history: bool
 ) -> None:
     """E2: only the other nodes can tell that the disk was wiped and is not new."""
-    fresh = replace(AWAKE, fresh=True, lacks_until=100.7)
+    fresh = replace(AWAKE, started_empty=True, lost_leases_expire_at=100.7)
     assert verdict(voter=fresh, history=history).granted is not history
 
 
@@ -209,25 +223,27 @@ def test_two_of_three_make_a_master_and_early_votes_only_all_three() -> None:
 
 def test_the_masters_lease_is_over_before_e_is_on_clocks_that_drift_apart() -> None:
     """E5: the master's clock is 2 % slow, the voter's 2 % fast."""
-    assert LEASE_SHARE * FAILOVER_S / 0.98 < FAILOVER_S / 1.02
+    assert MASTER_LEASE_FRACTION * FAILOVER_S / 0.98 < FAILOVER_S / 1.02
 
 
-def candidate() -> tuple[Voting, DurableState]:
+def candidate() -> tuple[ElectionManager, DurableState]:
     """Return the secondary after it asked for votes in term 6 at time 100."""
     durable = DurableState(
         VirtualTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
     )
-    voting = Voting(SECONDARY, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
-    detector = detector_at_start(SECONDARY, 0.1, FAILOVER_S)
-    voting.seen_term = 5
-    voting.start_election_if_due(detector.heard(vote(TERTIARY), 99.9, is_reply=True), 100.0)
+    voting = ElectionManager(SECONDARY, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
+    detector = create_failure_detector(SECONDARY, 0.1, FAILOVER_S)
+    voting.highest_seen_term = 5
+    voting.start_election_if_due(
+        detector.with_message(vote(TERTIARY), 99.9, is_response=True), 100.0
+    )
     return voting, durable
 
 
 def test_a_node_that_heard_a_master_is_no_candidate_for_e() -> None:
     """E1."""
-    heard = AWAKE.heard(PRIMARY, 99.9)
-    start = voting_rules.election_from(heard, failover=FAILOVER_S)
+    heard = AWAKE.with_master_seen(PRIMARY, 99.9)
+    start = voting_rules.earliest_election_at(heard, failover_s=FAILOVER_S)
     assert start == pytest.approx(99.9 + FAILOVER_S)
 
 
@@ -237,15 +253,15 @@ def test_a_candidate_respects_a_master_that_it_heard_after_it_asked(
 ) -> None:
     """E1: like every voter."""
     voting, durable = candidate()
-    durable.voter = durable.voter.heard(PRIMARY, 100.0)
-    assert (voting.count(vote(TERTIARY), now) is not None) is wins
+    durable.voter = durable.voter.with_master_seen(PRIMARY, 100.0)
+    assert (voting.count_vote(vote(TERTIARY), now) is not None) is wins
 
 
 def test_a_vote_for_a_term_in_which_the_candidate_has_voted_comes_too_late() -> None:
     """E1: its own vote is one of the two."""
     voting, durable = candidate()
-    durable.vote(6, PRIMARY)
-    assert voting.count(vote(TERTIARY), 100.0) is None
+    durable.save_vote(6, PRIMARY)
+    assert voting.count_vote(vote(TERTIARY), 100.0) is None
 
 
 # --- stories --------------------------------------------------------------------------------------
@@ -536,7 +552,9 @@ def test_one_message_with_an_impossible_term_changes_nothing(*, master: bool) ->
             master_term=2**53,
             hears=(),
         )
-        vote = VoteAsk(sender=SECONDARY, cluster="c1", term=1, asked_term=2**53, has_history=False)
+        vote = VoteRequest(
+            sender=SECONDARY, cluster="c1", term=1, asked_term=2**53, has_history=False
+        )
         for message in (forged, vote):
             triad._arrive(SECONDARY, 1, TERTIARY, message)
     assert triad.node(TERTIARY)._replica.ballot.term == 1
@@ -551,7 +569,7 @@ def test_one_foreign_master_ends_no_node() -> None:
     triad.start(*Role)
     triad.run_until_serving(1)
     triad.run(0.5)
-    foreign = Append(
+    foreign = AppendRequest(
         sender=PRIMARY, cluster="c9", term=7, sent_at=0.0, base_op=0, op=1, records=(), lineage=()
     )
     triad._arrive(PRIMARY, 1, TERTIARY, foreign)
@@ -578,7 +596,9 @@ def test_a_node_with_another_clusters_state_says_so_and_stops() -> None:
 def test_a_master_steps_down_when_it_learns_of_a_higher_term() -> None:
     """E1: a node in the higher term cannot acknowledge operations of the old one."""
     triad = serving_triad()
-    reply = HeartbeatReply(sender=TERTIARY, cluster="c1", term=5, sent_at=0.0, accepted=False, op=0)
+    reply = HeartbeatResponse(
+        sender=TERTIARY, cluster="c1", term=5, sent_at=0.0, accepted=False, op=0
+    )
     triad._handle(PRIMARY, PeerReply(message=reply))
     assert triad.serving() == []
     triad.run(0.1)
@@ -596,7 +616,7 @@ def test_a_reply_of_an_old_term_confirms_nothing_in_a_new_one() -> None:
     assert triad.node(PRIMARY)._replica.ballot.term == 3
     triad.isolate(PRIMARY)
     token = triad.ask(PRIMARY, checkout("a"))
-    late = AppendReply(
+    late = AppendResponse(
         sender=TERTIARY, cluster="c1", term=1, sent_at=triad.clock(PRIMARY), accepted=True, op=50
     )
     triad._handle(PRIMARY, PeerReply(message=late))
@@ -625,7 +645,7 @@ def test_a_transfer_that_comes_again_after_its_term_does_not_make_a_master() -> 
     assert triad.node(PRIMARY)._replica.ballot.term == 3
     triad.isolate(PRIMARY)
     triad.run(FAILOVER_S)
-    again = Transfer(sender=SECONDARY, cluster="c1", term=3, lineage=())
+    again = HandoverRequest(sender=SECONDARY, cluster="c1", term=3, lineage=())
     triad.node(PRIMARY).handle(PeerCall(token=1, message=again), triad.clock(PRIMARY))
     assert triad.node(PRIMARY)._replica.state is ReplicaState.FOLLOWING
 

@@ -72,7 +72,7 @@ class Echo:
         """See ``Endpoint.node_info``."""
         return {"node": "1@x", "role": "primary", "cluster": "c", "term": 1}
 
-    def begin(
+    def submit(
         self, call: ClientCall, respond: Callable[[Answer | codec.Refused], object]
     ) -> Callable[[], None]:
         """See ``Endpoint.begin``."""
@@ -87,7 +87,7 @@ class Echo:
         wait(self._late)
         return gone.set
 
-    def call_peer(self, message: peer_messages.Message) -> peer_messages.Message:
+    def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
         """Refuse, as if the message was lost."""
         self.requests.append(repr(message))
         raise codec.Refused("Nobody hears.")

@@ -10,8 +10,8 @@ from itertools import pairwise
 
 import pytest
 
-from fakeserver.http.listener import ACCEPTS_PER_TURN, Listener
-from fakeserver.http.ports import bound
+from fakeserver.http.listener import MAX_ACCEPTS_PER_ITERATION, ConnectionListener
+from fakeserver.http.ports import bind_socket
 from tests.support.systems import needs_posix
 
 LIMIT_S = 10.0
@@ -21,8 +21,8 @@ class Crowded:
     """A listening socket of a process in which only one more descriptor is free: the reserve."""
 
     def __init__(self) -> None:
-        self.socket = bound("127.0.0.1", 0)
-        self.listener: Listener | None = None
+        self.socket = bind_socket("127.0.0.1", 0)
+        self.listener: ConnectionListener | None = None
         self.refused = 0
 
     def __getattr__(self, name: str) -> object:
@@ -53,11 +53,11 @@ def test_without_a_descriptor_a_client_is_refused_or_waits_for_a_closed_connecti
                 return True
             return False
 
-        listener = Listener(
+        listener = ConnectionListener(
             crowded,  # type: ignore[arg-type]
-            create=lambda _is_refused: asyncio.Protocol(),
-            make_room=make_room,
-            refusal=lambda: b"busy",
+            protocol_factory=lambda _is_refused: asyncio.Protocol(),
+            close_idle_connection=make_room,
+            overload_response=lambda: b"busy",
         )
         crowded.listener = listener
         await listener.open()
@@ -77,17 +77,17 @@ def test_a_crowd_is_accepted_in_several_turns() -> None:
 
     async def main() -> None:
         made = list[int]()
-        sock = bound("127.0.0.1", 0)
+        sock = bind_socket("127.0.0.1", 0)
 
         def create(_is_refused: bool) -> asyncio.Protocol:  # noqa: FBT001 - a callback
             made.append(1)
             return asyncio.Protocol()
 
-        listener = Listener(
+        listener = ConnectionListener(
             sock,
-            create=create,
-            make_room=lambda: True,
-            refusal=bytes,
+            protocol_factory=create,
+            close_idle_connection=lambda: True,
+            overload_response=bytes,
         )
         await listener.open()
         clients = [socket.create_connection(sock.getsockname()) for _ in range(100)]
@@ -97,7 +97,7 @@ def test_a_crowd_is_accepted_in_several_turns() -> None:
                 turns.append(len(made))
                 await asyncio.sleep(0)
         steps = [later - earlier for earlier, later in pairwise(turns)]
-        assert 0 < max(steps) <= ACCEPTS_PER_TURN
+        assert 0 < max(steps) <= MAX_ACCEPTS_PER_ITERATION
         listener.close()
         for client in clients:
             client.close()
@@ -107,7 +107,7 @@ def test_a_crowd_is_accepted_in_several_turns() -> None:
 
 def test_an_idle_connection_is_probed() -> None:
     """Or a node keeps the connection of a client that is long gone."""
-    with bound("127.0.0.1", 0) as listener:
+    with bind_socket("127.0.0.1", 0) as listener:
         listener.listen()
         with socket.create_connection(listener.getsockname()), listener.accept()[0] as accepted:
             assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)

@@ -14,4 +14,4 @@ def test_an_escaped_question_mark_does_not_start_the_query() -> None:
     request = exchange.feed(b"DELETE /v1/checkouts/%3Fx HTTP/1.1\r\nhost: a\r\n\r\n")
     assert request is not None
     with pytest.raises(codec.Refused, match="must be a UUID"):
-        codec.read_call(method=request.method, path=request.path, headers=(), body=b"")
+        codec.decode_request(method=request.method, path=request.path, headers=(), body=b"")

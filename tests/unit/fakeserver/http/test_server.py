@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from fakeserver.http import messages, server
-from fakeserver.http.guard import PEER_LIMIT_BYTES, NodeGuard
-from fakeserver.http.ports import bound
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestGuard
+from fakeserver.http.ports import bind_socket
 from fakeserver.http.server import HttpConnection, HttpServer, Respond
 from fakeserver.model import peer_messages
 from fakeserver.model.events import Answer
@@ -35,7 +35,7 @@ class Endpoint:
         self.gone = 0
         self.node_info: Callable[[], dict[str, object]] = lambda: {"role": "primary"}
 
-    def begin(self, call: ClientCall, respond: Respond) -> Callable[[], None]:
+    def submit(self, call: ClientCall, respond: Respond) -> Callable[[], None]:
         """See ``server.Endpoint``."""
         self.asked.append(call.request)
         if isinstance(call.request, Usage):
@@ -45,7 +45,7 @@ class Endpoint:
             respond(ANSWER)
         return self._leave
 
-    def call_peer(self, message: peer_messages.Message) -> peer_messages.Message:
+    def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
         """See ``server.Endpoint``."""
         raise AssertionError(message)
 
@@ -87,7 +87,7 @@ Connect = Callable[[], Coroutine[Any, Any, Client]]
 async def served(endpoint: Endpoint) -> AsyncIterator[tuple[HttpServer, Connect]]:
     """Run a server on a free port. Yield it with a function that connects to it."""
     server, clients = HttpServer(endpoint), list[Client]()
-    await server.open(bound("127.0.0.1", 0))
+    await server.open(bind_socket("127.0.0.1", 0))
 
     async def connect() -> Client:
         clients.append(Client(*await asyncio.open_connection(*server.address)))
@@ -139,7 +139,7 @@ def test_a_body_that_would_be_too_large_is_refused_before_it_is_sent() -> None:
 
 def test_an_endless_body_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limits: data above the limit is read and dropped, up to a second limit."""
-    monkeypatch.setattr(messages, "DISCARD_LIMIT_BYTES", 100_000)
+    monkeypatch.setattr(messages, "MAX_DISCARD_BYTES", 100_000)
     chunk = b"10000\r\n" + b" " * 0x10000 + b"\r\n"
 
     async def main() -> None:
@@ -215,7 +215,7 @@ def test_a_closing_server_answers_pending_requests(field: str) -> None:
 
 def test_a_closing_server_waits_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limits: a request without an answer, or a client that does not read, cannot delay the end."""
-    monkeypatch.setattr(server, "SHUTDOWN_S", 0.01)
+    monkeypatch.setattr(server, "SHUTDOWN_TIMEOUT_S", 0.01)
 
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (server, connect):
@@ -270,7 +270,7 @@ def test_a_new_connection_makes_no_room_while_its_request_is_expected(
     monkeypatch: pytest.MonkeyPatch, *, expected_s: float, is_closed: bool
 ) -> None:
     """Else a client whose request is on its way would see a reset connection."""
-    monkeypatch.setattr(server, "FIRST_REQUEST_S", expected_s)
+    monkeypatch.setattr(server, "FIRST_REQUEST_GRACE_S", expected_s)
 
     async def main() -> None:
         async with served(Endpoint()) as (http, connect):
@@ -311,7 +311,7 @@ def test_requests_of_many_clients_are_read_in_several_turns(
 ) -> None:
     """A thousand requests at once must not delay the heartbeats of a master."""
     request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
-    monkeypatch.setattr(server, "READ_PER_TURN_BYTES", 5 * len(request))
+    monkeypatch.setattr(server, "READ_BUDGET_BYTES", 5 * len(request))
 
     async def main() -> None:
         async with served(endpoint := Endpoint()) as (http, connect):
@@ -333,18 +333,18 @@ def test_requests_of_many_clients_are_read_in_several_turns(
 
 def test_only_peers_may_send_whole_tables() -> None:
     """The size is limited before the body is read, so a stranger fills no memory."""
-    own = HttpServer(Endpoint(), NodeGuard(secret="of the triad"))  # noqa: S106 - of this test
+    own = HttpServer(Endpoint(), NodeRequestGuard(secret="of the triad"))  # noqa: S106 - of this test
     path = "/v1/peer/append"
-    assert own.body_limit_bytes(path, ()) == codec.REQUEST_LIMIT_BYTES
-    assert own.body_limit_bytes(path, ((b"triad-secret", b"guess"),)) == codec.REQUEST_LIMIT_BYTES
+    assert own.body_limit_bytes(path, ()) == codec.MAX_REQUEST_BYTES
+    assert own.body_limit_bytes(path, ((b"triad-secret", b"guess"),)) == codec.MAX_REQUEST_BYTES
     peers = ((b"triad-secret", b"of the triad"),)
-    assert own.body_limit_bytes(path, peers) == PEER_LIMIT_BYTES
-    assert own.body_limit_bytes("/v1/returns", peers) == codec.REQUEST_LIMIT_BYTES
+    assert own.body_limit_bytes(path, peers) == MAX_PEER_MESSAGE_BYTES
+    assert own.body_limit_bytes("/v1/returns", peers) == codec.MAX_REQUEST_BYTES
     exchange = messages.H11Exchange(own.body_limit_bytes)
     exchange.feed(b"POST /v1/peer/append HTTP/1.1\r\nHost: a\r\nContent-Length: 9000000\r\n\r\n")
     for _ in range(80):
         exchange.feed(b"x" * 100_000)
-    assert len(exchange._body) <= codec.REQUEST_LIMIT_BYTES + 100_000
+    assert len(exchange._body) <= codec.MAX_REQUEST_BYTES + 100_000
 
 
 def test_only_the_hosts_in_a_certificate_say_who_a_peer_is() -> None:
@@ -357,6 +357,6 @@ def test_only_the_hosts_in_a_certificate_say_who_a_peer_is() -> None:
         connection = HttpConnection(HttpServer(Endpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
-            assert NodeGuard(peers={host}).is_peer((), connection._certified) is is_peer
+            assert NodeRequestGuard(peers={host}).is_peer((), connection._certified) is is_peer
 
     asyncio.run(main())

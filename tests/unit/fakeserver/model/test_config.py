@@ -7,12 +7,12 @@ from dataclasses import asdict
 
 import pytest
 
-from fakeserver.model.config import Settings, check_loopback
+from fakeserver.model.config import NodeSettings, check_loopback
 from fakeserver.model.timing import check_ttl, default_ttl_s
-from palserver.model.addresses import named
+from palserver.model.addresses import format_server_name
 from palserver.model.timing import failover_s
 
-SETTINGS = Settings(
+SETTINGS = NodeSettings(
     role="secondary",
     triad=(("127.0.0.1", 27000), ("127.0.0.1", 27001), ("::1", 27002)),
     cluster="c1",
@@ -36,7 +36,7 @@ def test_a_peer_is_lost_after_nearly_four_heartbeats(heartbeat_s: float, expecte
 def test_the_interval_of_a_license_file_sets_the_failover_time(interval_s: float) -> None:
     """T10: 3n + (n - 1) seconds for n, scaled."""
     assert failover_s(interval_s, interval_s) == 3 * interval_s + (interval_s - 1)
-    assert Settings(**{**asdict(SETTINGS), "interval_s": interval_s}).failover_s == failover_s(
+    assert NodeSettings(**{**asdict(SETTINGS), "interval_s": interval_s}).failover_s == failover_s(
         0.1, interval_s
     )
     check_ttl(default_ttl_s(0.1, interval_s), 0.1, interval_s)
@@ -84,12 +84,12 @@ def test_a_fake_server_listens_nowhere_else(host: str) -> None:
 
 def test_settings_pass_through_json_unchanged() -> None:
     """They are sent to the node's process as JSON."""
-    assert Settings.from_json(json.loads(json.dumps(SETTINGS.to_json()))) == SETTINGS
+    assert NodeSettings.from_json(json.loads(json.dumps(SETTINGS.to_json()))) == SETTINGS
 
 
 def test_an_address_is_named_as_in_servername() -> None:
     """N2: port@host, an IPv6 address in brackets."""
-    assert [named(address) for address in SETTINGS.triad] == [
+    assert [format_server_name(address) for address in SETTINGS.triad] == [
         "27000@127.0.0.1",
         "27001@127.0.0.1",
         "27002@[::1]",

@@ -2,7 +2,7 @@
 
 import itertools
 
-from fakeserver.model.license_files import MISMATCH_LINES, serving_order
+from fakeserver.model.license_files import MISMATCH_LINES, resolve_server_order
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 
@@ -21,13 +21,13 @@ def orders() -> list[LicenseFile]:
 def test_files_that_agree_keep_their_order() -> None:
     """T11."""
     for one in orders():
-        assert serving_order([one, one, one]) == (one.servers, True)
+        assert resolve_server_order([one, one, one]) == (one.servers, True)
 
 
 def test_files_that_do_not_agree_fall_back_to_the_alphabetical_order() -> None:
     """T11: the order is the same for every file, and each port stays with its host."""
     for here, there in itertools.permutations(orders(), 2):
-        servers, agree = serving_order([here, here, there])
+        servers, agree = resolve_server_order([here, here, there])
         assert not agree
         assert [(server.host, server.port) for server in servers] == [
             ("alpha", 2),
@@ -46,5 +46,5 @@ def test_nodes_of_one_machine_are_identified_by_their_ports() -> None:
         read("".join(f"SERVER 127.0.0.1 ANY {port}\n" for port in ports))
         for ports in ((3, 1, 2), (1, 2, 3))
     )
-    servers, agree = serving_order([here, there])
+    servers, agree = resolve_server_order([here, there])
     assert ([server.port for server in servers], agree) == ([1, 2, 3], False)

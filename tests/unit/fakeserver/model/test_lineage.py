@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from fakeserver.model.lineage import TERMS_LIMIT, Lineage, agreement, extended, position
-from palserver.model.seats import FRESH, Version
+from fakeserver.model.lineage import (
+    MAX_TERMS,
+    Lineage,
+    extend_lineage,
+    last_common_version,
+    last_version,
+)
+from palserver.model.seats import INITIAL_VERSION, RecordVersion
 
 
 def lineage(*operations: tuple[int, int]) -> Lineage:
     """Return a lineage of terms and operations."""
-    return tuple(Version(*operation) for operation in operations)
+    return tuple(RecordVersion(*operation) for operation in operations)
 
 
 @pytest.mark.parametrize(
@@ -33,16 +39,16 @@ def test_tables_agree_up_to_the_last_operation_of_a_common_term(
     one: list[tuple[int, int]], other: list[tuple[int, int]], common: tuple[int, int]
 ) -> None:
     """E2: a term has one master, so its operations are the same everywhere."""
-    assert agreement(lineage(*one), lineage(*other)) == common
-    assert agreement(lineage(*other), lineage(*one)) == common
+    assert last_common_version(lineage(*one), lineage(*other)) == common
+    assert last_common_version(lineage(*other), lineage(*one)) == common
 
 
 def test_a_lineage_has_the_last_operation_of_each_term() -> None:
     """E2: it stays short, however long a triad runs."""
     made: Lineage = ()
-    assert position(made) == FRESH
-    for term in range(1, TERMS_LIMIT + 6):
+    assert last_version(made) == INITIAL_VERSION
+    for term in range(1, MAX_TERMS + 6):
         for op in (1, 2):
-            made = extended(made, Version(term, op))
-    assert position(made) == (TERMS_LIMIT + 5, 2)
-    assert made == tuple(Version(term, 2) for term in range(6, TERMS_LIMIT + 6))
+            made = extend_lineage(made, RecordVersion(term, op))
+    assert last_version(made) == (MAX_TERMS + 5, 2)
+    assert made == tuple(RecordVersion(term, 2) for term in range(6, MAX_TERMS + 6))

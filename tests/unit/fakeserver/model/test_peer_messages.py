@@ -9,23 +9,23 @@ import pytest
 from fakeserver.model.events import DiskImage, PeerAnswer, PeerCall
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import (
-    Append,
-    AppendReply,
+    AppendRequest,
+    AppendResponse,
+    HandoverRequest,
+    HandoverResponse,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     Message,
-    TableAsk,
-    TableReply,
-    Transfer,
-    TransferReply,
-    VoteAsk,
-    VoteReply,
+    TableChunkRequest,
+    TableChunkResponse,
+    VoteRequest,
+    VoteResponse,
     decode,
     encode,
 )
-from fakeserver.node.node import Node
+from fakeserver.node.node import NodeStateMachine
 from palserver.model.roles import Role
-from palserver.model.seats import DeadId, Version
+from palserver.model.seats import CheckoutTombstone, RecordVersion
 from tests.support.virtual_triad import (
     FAILOVER_S,
     PRIMARY,
@@ -34,7 +34,7 @@ from tests.support.virtual_triad import (
     VirtualTriad,
 )
 
-DEAD = DeadId(id="a", version=Version(3, 4))
+DEAD = CheckoutTombstone(id="a", version=RecordVersion(3, 4))
 MESSAGES: list[Message] = [
     Heartbeat(
         sender=PRIMARY,
@@ -56,9 +56,9 @@ MESSAGES: list[Message] = [
         master_term=0,
         hears=(),
     ),
-    HeartbeatReply(sender=SECONDARY, cluster="c1", term=3, sent_at=1.5, accepted=True, op=7),
-    VoteAsk(sender=SECONDARY, cluster="c1", term=3, asked_term=4, has_history=True),
-    VoteReply(
+    HeartbeatResponse(sender=SECONDARY, cluster="c1", term=3, sent_at=1.5, accepted=True, op=7),
+    VoteRequest(sender=SECONDARY, cluster="c1", term=3, asked_term=4, has_history=True),
+    VoteResponse(
         sender=TERTIARY,
         cluster="c1",
         term=4,
@@ -67,9 +67,9 @@ MESSAGES: list[Message] = [
         early=False,
         retry_s=0.0,
         has_history=True,
-        lineage=(Version(2, 8), Version(3, 9)),
+        lineage=(RecordVersion(2, 8), RecordVersion(3, 9)),
     ),
-    Append(
+    AppendRequest(
         sender=PRIMARY,
         cluster="c1",
         term=3,
@@ -77,20 +77,20 @@ MESSAGES: list[Message] = [
         base_op=3,
         op=4,
         records=(DEAD,),
-        lineage=(Version(3, 4),),
+        lineage=(RecordVersion(3, 4),),
     ),
-    AppendReply(sender=SECONDARY, cluster="c1", term=3, sent_at=1.5, accepted=False, op=0),
-    TableAsk(
+    AppendResponse(sender=SECONDARY, cluster="c1", term=3, sent_at=1.5, accepted=False, op=0),
+    TableChunkRequest(
         sender=SECONDARY,
         cluster="c1",
         term=3,
         number=7,
-        since=Version(2, 8),
+        since=RecordVersion(2, 8),
         start=0,
-        has=Version(2, 9),
+        has=RecordVersion(2, 9),
         newer=(DEAD,),
     ),
-    TableReply(
+    TableChunkResponse(
         sender=PRIMARY,
         cluster="c1",
         term=3,
@@ -99,10 +99,10 @@ MESSAGES: list[Message] = [
         start=0,
         total=1,
         records=(DEAD,),
-        lineage=(Version(3, 4),),
+        lineage=(RecordVersion(3, 4),),
     ),
-    Transfer(sender=SECONDARY, cluster="c1", term=5, lineage=(Version(4, 2),)),
-    TransferReply(sender=PRIMARY, cluster="c1", term=5, accepted=True),
+    HandoverRequest(sender=SECONDARY, cluster="c1", term=5, lineage=(RecordVersion(4, 2),)),
+    HandoverResponse(sender=PRIMARY, cluster="c1", term=5, accepted=True),
 ]
 
 
@@ -154,9 +154,11 @@ def test_an_unknown_kind_is_a_value_error() -> None:
 # --- a follower -----------------------------------------------------------------------------------
 
 
-def append(op: int, *, base_op: int | None = None, term: int = 1, lineage: Lineage = ()) -> Append:
+def append(
+    op: int, *, base_op: int | None = None, term: int = 1, lineage: Lineage = ()
+) -> AppendRequest:
     """Return an append message of the primary as master."""
-    return Append(
+    return AppendRequest(
         sender=PRIMARY,
         cluster="c1",
         term=term,
@@ -168,33 +170,35 @@ def append(op: int, *, base_op: int | None = None, term: int = 1, lineage: Linea
     )
 
 
-def voter(role: Role) -> Node:
+def voter(role: Role) -> NodeStateMachine:
     """Return a node that has voted for the primary in term 1."""
-    node = Node(VirtualTriad().hosts[role].config, DiskImage(), 1000.0)
-    ask = VoteAsk(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
+    node = NodeStateMachine(VirtualTriad().hosts[role].config, DiskImage(), 1000.0)
+    ask = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
     vote = send(node, ask)
-    assert isinstance(vote, VoteReply)
+    assert isinstance(vote, VoteResponse)
     assert vote.granted
     return node
 
 
-def send(node: Node, message: Message, now: float = 1000.0) -> Message:
+def send(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
     """Send a message to a node, and return its reply."""
     effects = node.handle(PeerCall(token=1, message=message), now)
     (reply,) = [effect.message for effect in effects if isinstance(effect, PeerAnswer)]
     return reply
 
 
-def send_append(node: Node, message: Append, now: float = 1000.0) -> AppendReply:
+def send_append(
+    node: NodeStateMachine, message: AppendRequest, now: float = 1000.0
+) -> AppendResponse:
     """Send an append message to a follower, and return its reply."""
     reply = send(node, message, now)
-    assert isinstance(reply, AppendReply)
+    assert isinstance(reply, AppendResponse)
     return reply
 
 
 def test_a_follower_acknowledges_only_what_follows_without_a_gap() -> None:
     """E2: its position never decreases, even if messages are late or repeated."""
-    node, first = voter(SECONDARY), (Version(1, 1),)
+    node, first = voter(SECONDARY), (RecordVersion(1, 1),)
     assert not send_append(node, append(2)).accepted  # it does not have the first operation
     assert send_append(node, append(1, lineage=first)).op == 1
     assert not send_append(node, append(3)).accepted
@@ -202,7 +206,10 @@ def test_a_follower_acknowledges_only_what_follows_without_a_gap() -> None:
     assert send_append(node, append(4, base_op=1)).op == 4
     assert send_append(node, append(2)).op == 4
     # A new master begins with the table of another operation, or with this one.
-    other, same = (Version(1, 3), Version(2, 1)), (Version(1, 4), Version(2, 1))
+    other, same = (
+        (RecordVersion(1, 3), RecordVersion(2, 1)),
+        (RecordVersion(1, 4), RecordVersion(2, 1)),
+    )
     assert not send_append(node, append(1, term=2, lineage=other)).accepted
     assert send_append(node, append(1, term=2, lineage=same)).op == 1
     assert not send_append(node, append(5, term=1)).accepted
@@ -211,12 +218,14 @@ def test_a_follower_acknowledges_only_what_follows_without_a_gap() -> None:
 def test_after_a_vote_a_node_acknowledges_nothing_of_an_older_term() -> None:
     """E1: its vote contained everything that counts of earlier terms."""
     node = voter(TERTIARY)
-    assert send_append(node, append(1, lineage=(Version(1, 1),))).accepted
+    assert send_append(node, append(1, lineage=(RecordVersion(1, 1),))).accepted
     later = 1000.0 + FAILOVER_S
     vote = send(
-        node, VoteAsk(sender=SECONDARY, cluster="c1", term=1, asked_term=2, has_history=True), later
+        node,
+        VoteRequest(sender=SECONDARY, cluster="c1", term=1, asked_term=2, has_history=True),
+        later,
     )
-    assert isinstance(vote, VoteReply)
+    assert isinstance(vote, VoteResponse)
     assert vote.granted
     assert not send_append(node, append(2), later).accepted
     beat = send(
@@ -233,13 +242,13 @@ def test_after_a_vote_a_node_acknowledges_nothing_of_an_older_term() -> None:
         ),
         later,
     )
-    assert isinstance(beat, HeartbeatReply)
+    assert isinstance(beat, HeartbeatResponse)
     assert not beat.accepted
-    assert node._replica.durable.voter.heard_at == 1000.0
+    assert node._replica.durable.voter.master_seen_at == 1000.0
 
 
 def test_a_message_that_claims_the_own_role_is_refused() -> None:
     """A second node with the same role must not count as another voter."""
-    node = Node(VirtualTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
+    node = NodeStateMachine(VirtualTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
     assert not send_append(node, append(1)).accepted
     assert Role(node.config.role) is PRIMARY

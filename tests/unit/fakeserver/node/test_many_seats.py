@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 
-from fakeserver.consensus.replication import Replication
+from fakeserver.consensus.replication import LogReplicator
 from fakeserver.model import peer_messages
 from palserver.model.requests import Checkout, Return
 from palserver.model.roles import Role
-from palserver.model.seats import Grant, SeatRecord, Version
+from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord
 from tests.support.virtual_triad import (
     HOLDER,
     PRIMARY,
@@ -80,12 +80,12 @@ def test_many_small_leases_expire_a_hundred_at_a_time() -> None:
     assert [event.facts["seats"] for *_, event in triad.events("expired")] == [100, 100, 50]
 
 
-def append_of(ids: list[str]) -> peer_messages.Append:
+def append_of(ids: list[str]) -> peer_messages.AppendRequest:
     """Return the message to a node that lacks a seat of each id, with the longest of holders."""
-    log = Replication(
-        role=PRIMARY, cluster="c", lineage=(Version(1, 1),), resend_s=1.0, piece_records=500
+    log = LogReplicator(
+        role=PRIMARY, cluster="c", lineage=(RecordVersion(1, 1),), resend_s=1.0, chunk_size=500
     )
-    log.caught_up(SECONDARY, 1)
+    log.on_caught_up(SECONDARY, 1)
     holder = json.dumps({"user": "x" * 12_000})
     seats = [
         SeatRecord(
@@ -93,12 +93,14 @@ def append_of(ids: list[str]) -> peer_messages.Append:
             index=index,
             version=log.next_version,
             seq=1,
-            grant=Grant(id=each, version="0", count=1, holder_json=holder, ttl_s=1, granted_at=0),
+            grant=SeatGrant(
+                id=each, version="0", count=1, holder_json=holder, ttl_s=1, granted_at=0
+            ),
         )
         for index, each in enumerate(ids)
     ]
     log.add(tuple(seats))
-    return dict(log.due(0.0))[SECONDARY]
+    return dict(log.collect_due_appends(0.0))[SECONDARY]
 
 
 def test_the_holder_of_many_seats_travels_once() -> None:

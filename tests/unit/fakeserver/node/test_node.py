@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from fakeserver.consensus.durable_state import BARRIER_OP
-from fakeserver.consensus.replication import RECENT_LIMIT, Replication
+from fakeserver.consensus.replication import MAX_RECENT_OPS, LogReplicator
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.model.events import (
@@ -27,21 +27,28 @@ from fakeserver.model.events import (
 )
 from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import (
-    Append,
-    AppendReply,
+    AppendRequest,
+    AppendResponse,
+    HandoverRequest,
+    HandoverResponse,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     Message,
-    TableAsk,
-    TableReply,
-    Transfer,
-    TransferReply,
-    VoteReply,
+    TableChunkRequest,
+    TableChunkResponse,
+    VoteResponse,
 )
-from fakeserver.node.node import Node
+from fakeserver.node.node import NodeStateMachine
 from palserver.model.requests import Checkout, Return
 from palserver.model.roles import Role
-from palserver.model.seats import FRESH, DeadId, Grant, Record, SeatRecord, Version
+from palserver.model.seats import (
+    INITIAL_VERSION,
+    CheckoutTombstone,
+    Record,
+    RecordVersion,
+    SeatGrant,
+    SeatRecord,
+)
 from tests.support.virtual_triad import (
     HOLDER,
     PRIMARY,
@@ -77,13 +84,13 @@ class MessageLog:
         return [
             len(message.records)
             for message in self.messages
-            if isinstance(message, Append | TableReply) and message.records
+            if isinstance(message, AppendRequest | TableChunkResponse) and message.records
         ]
 
 
-def vote_of_tertiary(term: int, lineage: Lineage) -> VoteReply:
+def vote_of_tertiary(term: int, lineage: Lineage) -> VoteResponse:
     """Return the tertiary's vote for a candidate in ``term``."""
-    return VoteReply(
+    return VoteResponse(
         sender=TERTIARY,
         cluster="c1",
         term=term,
@@ -114,7 +121,7 @@ def ready_triad(*, primary_is_master: bool = True, piece_records: int = 500) -> 
     """Return a triad with three running nodes and the primary as master."""
     triad = VirtualTriad(primary_is_master=primary_is_master, ttl_s=1.0)
     for host in triad.hosts.values():
-        host.config = replace(host.config, piece_records=piece_records)
+        host.config = replace(host.config, chunk_size=piece_records)
     triad.start(*Role)
     triad.run_until_serving(1.0)
     triad.run(0.1)
@@ -155,7 +162,10 @@ def test_a_node_that_comes_back_gets_what_changed_while_it_was_away() -> None:
     triad.run(0.5)
     assert triad.master() is PRIMARY
     assert sent.records() == [20]
-    assert triad.node(PRIMARY)._replica.durable.table.dead(identity(RETURNED + 19)) is not None
+    assert (
+        triad.node(PRIMARY)._replica.durable.table.get_tombstone(identity(RETURNED + 19))
+        is not None
+    )
     assert_in_step_is_the_same(triad)
 
 
@@ -198,17 +208,17 @@ def test_a_checkout_cannot_take_more_seats_than_a_master_writes_in_time() -> Non
 
 def assert_in_step_is_the_same(triad: VirtualTriad) -> None:
     """E2: nodes at the same operation of the same master must have the same table."""
-    tables: dict[Version, set[Record]] = {}
+    tables: dict[RecordVersion, set[Record]] = {}
     for role in Role:
         if triad.hosts[role].node is None:
             continue
         durable = triad.node(role)._replica.durable
-        if durable.in_step > FRESH:
+        if durable.last_applied > INITIAL_VERSION:
             here = {
                 replace(record, grant=None) if isinstance(record, SeatRecord) else record
                 for record in durable.table.records()
             }
-            assert tables.setdefault(durable.in_step, here) == here, role
+            assert tables.setdefault(durable.last_applied, here) == here, role
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -261,15 +271,15 @@ def test_nodes_in_step_have_the_same_table_through_every_kind_of_election(seed: 
 # --- single nodes ---------------------------------------------------------------------------------
 
 
-def follower(role: Role) -> Node:
+def follower(role: Role) -> NodeStateMachine:
     """Return a node at operation 2 of term 1, in which the id "a" was returned."""
-    dead = (DeadId(id="a", version=Version(1, 2)),)
+    dead = (CheckoutTombstone(id="a", version=RecordVersion(1, 2)),)
     ballot = SaveBallot(cluster="c1", term=1, voted_for=PRIMARY, incarnation=1)
-    disk = DiskImage(ballot=ballot, records=dead, lineage=(Version(1, 2),))
-    return Node(VirtualTriad().hosts[role].config, disk, 1000.0)
+    disk = DiskImage(ballot=ballot, records=dead, lineage=(RecordVersion(1, 2),))
+    return NodeStateMachine(VirtualTriad().hosts[role].config, disk, 1000.0)
 
 
-def send(node: Node, message: Message, now: float) -> Message:
+def send(node: NodeStateMachine, message: Message, now: float) -> Message:
     """Send a request to a node, and return its reply."""
     (reply,) = [
         effect.message
@@ -284,17 +294,21 @@ def test_a_handover_of_a_table_that_the_successor_lacks_is_refused(
     op: int, *, accepted: bool
 ) -> None:
     """E6: the successor was restarted in the meantime."""
-    message = Transfer(sender=SECONDARY, cluster="c1", term=2, lineage=(Version(1, op),))
+    message = HandoverRequest(
+        sender=SECONDARY, cluster="c1", term=2, lineage=(RecordVersion(1, op),)
+    )
     reply = send(follower(PRIMARY), message, 1001.0)
-    assert isinstance(reply, TransferReply)
+    assert isinstance(reply, HandoverResponse)
     assert reply.accepted is accepted
 
 
 def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
     """The records of the barrier are written like those of a grant, but are not a grant."""
-    grant = Grant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
+    grant = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
     written = AppendRecords(
-        records=(SeatRecord(feature="RISK", index=0, version=Version(2, 1), seq=1, grant=grant),),
+        records=(
+            SeatRecord(feature="RISK", index=0, version=RecordVersion(2, 1), seq=1, grant=grant),
+        ),
         lineage=(),
     )
     find = PLACES["after_persist_before_replicate"]
@@ -302,48 +316,54 @@ def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
     assert find(Tick(), (written, JournalLine(name="elected"))) is None
 
 
-def replication() -> Replication:
+def replication() -> LogReplicator:
     """Return the log of a master that has just begun term 2."""
-    lineage = (Version(1, 5), Version(2, BARRIER_OP))
-    return Replication(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0, piece_records=500)
+    lineage = (RecordVersion(1, 5), RecordVersion(2, BARRIER_OP))
+    return LogReplicator(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0, chunk_size=500)
 
 
 def test_a_master_tells_both_nodes_its_lineage_once_and_again_after_a_heartbeat() -> None:
     """E2: a node that fetches what it lacks refuses until it has that."""
     log = replication()
-    (_, offered), (_, to_tertiary) = log.due(0.0)
-    assert offered.lineage == (Version(1, 5), Version(2, BARRIER_OP))
+    (_, offered), (_, to_tertiary) = log.collect_due_appends(0.0)
+    assert offered.lineage == (RecordVersion(1, 5), RecordVersion(2, BARRIER_OP))
     assert offered is to_tertiary, "encoded twice"
-    refused = AppendReply(sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0)
-    log.append_answered(refused)
-    assert log.due(0.0) == []
-    log.heartbeat_answered(
-        HeartbeatReply(sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0)
+    refused = AppendResponse(
+        sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0
     )
-    assert dict(log.due(0.0)).keys() == {SECONDARY}
+    log.on_append_response(refused)
+    assert log.collect_due_appends(0.0) == []
+    log.on_heartbeat_response(
+        HeartbeatResponse(sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0)
+    )
+    assert dict(log.collect_due_appends(0.0)).keys() == {SECONDARY}
 
 
-@pytest.mark.parametrize("operations, is_kept", [(RECENT_LIMIT, True), (RECENT_LIMIT + 1, False)])
+@pytest.mark.parametrize(
+    "operations, is_kept", [(MAX_RECENT_OPS, True), (MAX_RECENT_OPS + 1, False)]
+)
 def test_a_node_that_lacks_an_operation_more_than_are_kept_is_told_the_lineage(
     operations: int, *, is_kept: bool
 ) -> None:
     """E2: it can get single operations only if the first missing one is still stored."""
     log = replication()
-    assert SECONDARY in dict(log.due(0.0))
-    log.append_answered(
-        AppendReply(
+    assert SECONDARY in dict(log.collect_due_appends(0.0))
+    log.on_append_response(
+        AppendResponse(
             sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=True, op=BARRIER_OP
         )
     )
     for _ in range(operations):
         log.add(())
-    message = dict(log.due(0.0))[SECONDARY]
+    message = dict(log.collect_due_appends(0.0))[SECONDARY]
     assert message.op == BARRIER_OP + operations
     assert message.base_op == (BARRIER_OP if is_kept else message.op)
-    assert message.lineage == (() if is_kept else (Version(1, 5), Version(2, message.op)))
+    assert message.lineage == (
+        () if is_kept else (RecordVersion(1, 5), RecordVersion(2, message.op))
+    )
 
 
-def asked_for_votes(node: Node) -> int:
+def asked_for_votes(node: NodeStateMachine) -> int:
     """Let the node hear only the tertiary until it asks for votes. Return the term."""
     for now in (1000.5, 1000.6):
         beat = Heartbeat(
@@ -357,26 +377,26 @@ def asked_for_votes(node: Node) -> int:
             hears=(),
         )
         node.handle(PeerCall(token=1, message=beat), now)
-    wanted = node._replica._voting._candidacy
+    wanted = node._replica._election._candidacy
     assert wanted is not None
-    return wanted.asked_term
+    return wanted.term
 
 
 def test_a_new_master_first_fetches_what_its_voter_has_and_it_lacks() -> None:
     """E3: the vote itself contains no record."""
     node = follower(SECONDARY)
     term = asked_for_votes(node)
-    lineage = (Version(1, 3),)
+    lineage = (RecordVersion(1, 3),)
     effects = node.handle(PeerReply(message=vote_of_tertiary(term, lineage)), 1000.7)
     (ask,) = [
         effect.message
         for effect in effects
-        if isinstance(effect, PeerSend) and isinstance(effect.message, TableAsk)
+        if isinstance(effect, PeerSend) and isinstance(effect.message, TableChunkRequest)
     ]
-    assert (ask.since, ask.start, ask.newer) == (Version(1, 2), 0, ())
-    assert node._replica.durable.in_step == Version(1, 2)
-    dead = DeadId(id="b", version=Version(1, 3))
-    piece = TableReply(
+    assert (ask.since, ask.start, ask.newer) == (RecordVersion(1, 2), 0, ())
+    assert node._replica.durable.last_applied == RecordVersion(1, 2)
+    dead = CheckoutTombstone(id="b", version=RecordVersion(1, 3))
+    piece = TableChunkResponse(
         sender=TERTIARY,
         cluster="c1",
         term=term,
@@ -389,8 +409,8 @@ def test_a_new_master_first_fetches_what_its_voter_has_and_it_lacks() -> None:
     )
     node.handle(PeerReply(message=piece), 1000.7)
     assert node._replica.replication is not None
-    assert node._replica.durable.table.dead("b") == dead
-    assert node._replica.durable.lineage == (*lineage, Version(term, BARRIER_OP))
+    assert node._replica.durable.table.get_tombstone("b") == dead
+    assert node._replica.durable.lineage == (*lineage, RecordVersion(term, BARRIER_OP))
 
 
 @pytest.mark.parametrize("older", [0, 1])

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from fakeserver.model.events import Answer, Effect, Event
-from fakeserver.model.roles import OTHER_ROLES
-from fakeserver.node.node import SERVED_AT_ONCE
-from palserver.model.limits import PARK_LIMIT_S
-from palserver.model.long_poll import CALLS_LIMIT, MasterHint, ParkedRequests
+from fakeserver.model.roles import PEER_ROLES
+from fakeserver.node.node import LONG_POLL_BATCH_SIZE
+from palserver.model.limits import MAX_LONG_POLL_S
+from palserver.model.long_poll import MAX_LONG_POLLS, LongPollQueue, MasterHint
 from palserver.model.requests import Checkout, ClientCall, Renew, Usage
 from tests.support.virtual_triad import (
     FAILOVER_S,
@@ -27,7 +27,7 @@ NOBODY = MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1)
 def triad_without_master() -> VirtualTriad:
     """Return a triad whose primary was master of term 1 and was just killed."""
     triad = VirtualTriad()
-    triad.start(*OTHER_ROLES[PRIMARY], PRIMARY)
+    triad.start(*PEER_ROLES[PRIMARY], PRIMARY)
     assert triad.run_until_serving(0.1) is PRIMARY
     triad.run(0.5)
     triad.crash(PRIMARY)
@@ -97,7 +97,7 @@ def test_a_wait_that_times_out_ends_with_503_and_says_whether_there_is_a_quorum(
     triad.run(0.02)
     assert (triad.answers[token].status, problem_of(triad, token)) == (503, "no-quorum")
 
-    assert NOBODY.refuse_without_master().body["type"] == "urn:palclient:problem:electing"
+    assert NOBODY.no_master_response().body["type"] == "urn:palclient:problem:electing"
 
 
 def test_a_parked_request_is_not_served_after_its_client_disconnected() -> None:
@@ -157,13 +157,13 @@ def test_a_new_master_serves_a_few_parked_requests_at_a_time(
     tokens = [triad.ask(SECONDARY, RENEWAL, park_s=5, after_term=1) for _ in range(1_000)]
     triad.run(FAILOVER_S + 0.1)
     assert triad.answers.keys() >= set(tokens)
-    assert max(answered) == SERVED_AT_ONCE
+    assert max(answered) == LONG_POLL_BATCH_SIZE
 
 
 def test_a_newcomer_does_not_overtake_the_parked_requests_of_a_new_master() -> None:
     """Parking: first come, first served, although a new master needs some time for all."""
     triad = triad_without_master()
-    for _ in range(3 * SERVED_AT_ONCE):
+    for _ in range(3 * LONG_POLL_BATCH_SIZE):
         triad.ask(SECONDARY, RENEWAL, park_s=5, after_term=1)
     parked, late = (
         Checkout(id=each, feature="RISK", version="0", count=2, holder=HOLDER) for each in "ab"
@@ -185,22 +185,30 @@ def test_a_parked_renewal_is_served_too() -> None:
 
 def test_a_master_that_was_known_before_and_is_found_again_ends_the_wait() -> None:
     """Parking: what the node knew before the request does not count."""
-    parked = ParkedRequests()
+    parked = LongPollQueue()
     known = MasterHint(master=SECONDARY, master_term=3, quorum=True, retry_s=0.1)
-    parked.take_ended(known, 0.0)
-    assert parked.admit(ClientCall(token=1, request=CHECKOUT, park_s=5), NOBODY, 1.0) is None
-    assert [token for token, _ in parked.take_ended(known, 2.0)] == [1]
+    parked.pop_finished(known, 0.0)
+    assert (
+        parked.enqueue_or_reject(ClientCall(token=1, request=CHECKOUT, park_s=5), NOBODY, 1.0)
+        is None
+    )
+    assert [token for token, _ in parked.pop_finished(known, 2.0)] == [1]
 
 
 def test_the_length_and_the_number_of_waits_are_limited() -> None:
     """Every wait and every queue has a limit."""
-    parked = ParkedRequests()
-    for token in range(CALLS_LIMIT):
+    parked = LongPollQueue()
+    for token in range(MAX_LONG_POLLS):
         assert (
-            parked.admit(ClientCall(token=token, request=CHECKOUT, park_s=1e9), NOBODY, 0.0) is None
+            parked.enqueue_or_reject(
+                ClientCall(token=token, request=CHECKOUT, park_s=1e9), NOBODY, 0.0
+            )
+            is None
         )
-    assert parked.next_end == PARK_LIMIT_S
-    refused = parked.admit(ClientCall(token=CALLS_LIMIT, request=CHECKOUT, park_s=1), NOBODY, 0.0)
+    assert parked.next_deadline == MAX_LONG_POLL_S
+    refused = parked.enqueue_or_reject(
+        ClientCall(token=MAX_LONG_POLLS, request=CHECKOUT, park_s=1), NOBODY, 0.0
+    )
     assert refused is not None
     assert refused.body["type"] == "urn:palclient:problem:overloaded"
-    assert len(parked.take_ended(NOBODY, PARK_LIMIT_S)) == CALLS_LIMIT
+    assert len(parked.pop_finished(NOBODY, MAX_LONG_POLL_S)) == MAX_LONG_POLLS

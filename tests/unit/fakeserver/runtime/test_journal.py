@@ -10,8 +10,8 @@ import pytest
 
 from fakeserver.runtime.journal import (
     Entry,
-    Recorder,
-    merged,
+    NodeLogWriter,
+    merge_journals,
     read_entries,
     read_log_lines,
     read_report,
@@ -20,9 +20,9 @@ from tests.support.systems import needs_posix
 
 
 @pytest.fixture
-def recorder(tmp_path: Path) -> Iterator[Recorder]:
+def recorder(tmp_path: Path) -> Iterator[NodeLogWriter]:
     """A recorder in the second second of 2026."""
-    writing = Recorder(tmp_path / "primary", wall_s=lambda: 1_767_225_601.25)
+    writing = NodeLogWriter(tmp_path / "primary", wall_s=lambda: 1_767_225_601.25)
     yield writing
     writing.close()
 
@@ -35,7 +35,9 @@ def test_the_debug_log_has_times_and_now_and_then_the_date(
     monkeypatch.setenv("TZ", "EST+5")
     time.tzset()
     hours = iter([0.5, 0.5, 4.75, 5.25, 6.2, 7.3])
-    recorder = Recorder(tmp_path / "primary", wall_s=lambda: 1_767_225_600 + 3600 * next(hours))
+    recorder = NodeLogWriter(
+        tmp_path / "primary", wall_s=lambda: 1_767_225_600 + 3600 * next(hours)
+    )
     try:
         for text in "abcdef":
             recorder.debug(text)
@@ -59,7 +61,7 @@ def test_the_debug_log_has_times_and_now_and_then_the_date(
 
 
 def test_a_line_of_the_report_log_has_the_date_and_the_common_clock(
-    recorder: Recorder, tmp_path: Path
+    recorder: NodeLogWriter, tmp_path: Path
 ) -> None:
     """T14: the same, for programs."""
     recorder.report({"event": "OUT", "holder": {"user": "ann"}}, 1.25)
@@ -74,12 +76,14 @@ def test_a_line_of_the_report_log_has_the_date_and_the_common_clock(
     assert (tmp_path / "primary" / "report.jsonl").read_text(encoding="utf-8").count("\n") == 1
 
 
-def test_the_parts_of_a_journal_are_merged_by_the_clock(recorder: Recorder, tmp_path: Path) -> None:
+def test_the_parts_of_a_journal_are_merged_by_the_clock(
+    recorder: NodeLogWriter, tmp_path: Path
+) -> None:
     """Api, the fake triad: `journal`, all events in order."""
-    recorder.happened("elected", {"term": 2}, 3.0)
-    recorder.happened("serving", {}, 5.0)
+    recorder.write_journal("elected", {"term": 2}, 3.0)
+    recorder.write_journal("serving", {}, 5.0)
     killed = Entry(at_s=4.0, node="primary", name="killed")
-    journal = merged([read_entries(tmp_path / "primary", node="secondary"), [killed]])
+    journal = merge_journals([read_entries(tmp_path / "primary", node="secondary"), [killed]])
     assert [entry.name for entry in journal] == ["elected", "killed", "serving"]
     assert journal.named("elected") == (
         Entry(at_s=3.0, node="secondary", name="elected", facts={"term": 2}),
@@ -92,9 +96,9 @@ def test_the_parts_of_a_journal_are_merged_by_the_clock(recorder: Recorder, tmp_
     assert len(journal) == 3
 
 
-def test_an_incomplete_line_is_not_read_yet(recorder: Recorder, tmp_path: Path) -> None:
+def test_an_incomplete_line_is_not_read_yet(recorder: NodeLogWriter, tmp_path: Path) -> None:
     """The files grow while they are read."""
-    recorder.happened("elected", {}, 3.0)
+    recorder.write_journal("elected", {}, 3.0)
     with (tmp_path / "primary" / "journal.jsonl").open("a", encoding="utf-8") as file:
         file.write('{"at_s": 4.0, "na')
     assert [entry.name for entry in read_entries(tmp_path / "primary", node="primary")] == [

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from fakeserver.runtime.journal import Entry, Recorder
-from fakeserver.runtime.log_follower import READ_LIMIT_BYTES, GrowingFile, LogFollower
+from fakeserver.runtime.journal import Entry, NodeLogWriter
+from fakeserver.runtime.log_follower import MAX_READ_BYTES, FileTailer, LogFollower
 
 
 def test_only_new_and_complete_lines_are_read(tmp_path: Path) -> None:
     """A writer may be in the middle of a line."""
     path = tmp_path / "log"
-    file = GrowingFile(path)
+    file = FileTailer(path)
     assert file.new_lines() == []
     path.write_bytes(b"one\ntw")
     assert [file.new_lines(), file.new_lines()] == [["one"], []]
@@ -22,11 +22,11 @@ def test_only_new_and_complete_lines_are_read(tmp_path: Path) -> None:
 def test_of_many_lines_only_the_latest_are_read(tmp_path: Path) -> None:
     """The first one that is read may lack its beginning, and is left out."""
     path = tmp_path / "log"
-    file = GrowingFile(path)
-    lines = [f"line {number:06}" for number in range(READ_LIMIT_BYTES // 6)]
+    file = FileTailer(path)
+    lines = [f"line {number:06}" for number in range(MAX_READ_BYTES // 6)]
     path.write_text("\n".join(lines) + "\n", encoding="ascii", newline="")
     read = file.new_lines()
-    assert 0 < len(read) * 12 <= READ_LIMIT_BYTES
+    assert 0 < len(read) * 12 <= MAX_READ_BYTES
     assert read == lines[-len(read) :]
     assert file.new_lines() == []
 
@@ -35,9 +35,9 @@ def test_entries_of_all_sources_come_in_order_and_only_since_the_reset(tmp_path:
     """Journals, report logs, and what the owner of the triad did."""
     commands = [Entry(at_s=2.0, node="primary", name="killed")]
     reset_s = 1.5
-    recorder = Recorder(tmp_path, wall_s=lambda: 0.0)
-    recorder.happened("too early", {}, 1.0)
-    recorder.happened("elected", {"term": 2}, 3.0)
+    recorder = NodeLogWriter(tmp_path, wall_s=lambda: 0.0)
+    recorder.write_journal("too early", {}, 1.0)
+    recorder.write_journal("elected", {"term": 2}, 3.0)
     holder = {"user": "ann", "host": "pc7"}
     event = {"event": "IN", "feature": "RISK", "holder": holder, "reason": "EXPIRED"}
     recorder.report(event, 2.5)

@@ -8,22 +8,22 @@ from pathlib import Path
 
 import pytest
 
-from fakeserver.model.config import Settings
+from fakeserver.model.config import NodeSettings
 from fakeserver.model.events import SaveBallot, Tick
-from fakeserver.model.peer_messages import VoteAsk, VoteReply
+from fakeserver.model.peer_messages import VoteRequest, VoteResponse
 from fakeserver.runtime.driver import NodeDriver
 from fakeserver.runtime.journal import read_entries
 from fakeserver.runtime.node_runtime import NodeRuntime
-from fakeserver.runtime.storage import Storage
+from fakeserver.runtime.storage import NodeStorage
 from palserver.model.roles import Role
 from palserver.wire import codec
 
-VOTE = VoteAsk(sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False)
+VOTE = VoteRequest(sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False)
 
 
 def run_node(folder: Path, scenario: Callable[[NodeRuntime, NodeDriver], Awaitable[None]]) -> None:
     """Start a tertiary, run ``scenario`` with it, and stop it."""
-    settings = Settings(
+    settings = NodeSettings(
         role="tertiary",
         triad=tuple(("127.0.0.1", port) for port in (1, 2, 3)),  # no node listens there
         cluster="c",
@@ -37,7 +37,7 @@ def run_node(folder: Path, scenario: Callable[[NodeRuntime, NodeDriver], Awaitab
     )
 
     async def main() -> None:
-        disk = Storage(folder, cluster="c", boot="b", fsync=False)
+        disk = NodeStorage(folder, cluster="c", boot="b", fsync=False)
         runtime = NodeRuntime(settings, disk)
         driver = runtime.driver
         driver.handle(Tick())
@@ -62,18 +62,18 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
         before = driver.status()["incarnation"]
         runtime.disk.is_full = True
         with pytest.raises(codec.Refused):
-            driver.call_peer(VOTE)
+            driver.handle_peer_request(VOTE)
         status = driver.status()
         assert (status["state"], status["term"], status["quorum"]) == ("no_quorum", 0, False)
         assert "The disk of this node is full (No space left on device)" in str(status["detail"])
-        runtime.check_for_room()  # the disk is still full
+        runtime.try_resume_after_disk_full()  # the disk is still full
         assert driver.status()["state"] == "no_quorum"
         runtime.disk.is_full = False
-        runtime.check_for_room()
+        runtime.try_resume_after_disk_full()
         assert driver.status()["state"] == "starting"
         assert driver.status()["incarnation"] == int(str(before)) + 1
-        reply = driver.call_peer(VOTE)
-        assert isinstance(reply, VoteReply)
+        reply = driver.handle_peer_request(VOTE)
+        assert isinstance(reply, VoteResponse)
         assert reply.granted
         assert runtime.disk.ballot is not None
         assert runtime.disk.ballot.voted_for is Role.PRIMARY
@@ -87,13 +87,13 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
 @pytest.mark.parametrize("cluster", ["c", "c" * 600])
 def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: str) -> None:
     """E7: the newest ballot is loaded, longer or shorter, and so is the rewritten table."""
-    disk = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    disk = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
     disk.load()
     for term, role in ((9_999, Role.SECONDARY), (10_000, None), (3, Role.PRIMARY)):
         disk.save_ballot(SaveBallot(cluster=cluster, term=term, voted_for=role, incarnation=1))
         disk.open_log()
     disk.close()
-    again = Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
+    again = NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=False)
     image = again.load()
     again.close()
     assert image.ballot is not None
@@ -110,14 +110,16 @@ def test_a_reset_node_knows_only_the_term(tmp_path: Path) -> None:
     async def scenario(runtime: NodeRuntime, driver: NodeDriver) -> None:
         runtime.suspend("The triad is being reset.")
         with pytest.raises(codec.Refused):
-            driver.call_peer(VOTE)
+            driver.handle_peer_request(VOTE)
         runtime.restart(7, vote_delay_s=0.0)
         assert driver.status()["term"] == 7
         for term, is_granted in ((1, False), (7, False), (8, True)):
-            reply = driver.call_peer(
-                VoteAsk(sender=Role.PRIMARY, cluster="c", term=7, asked_term=term, has_history=True)
+            reply = driver.handle_peer_request(
+                VoteRequest(
+                    sender=Role.PRIMARY, cluster="c", term=7, asked_term=term, has_history=True
+                )
             )
-            assert isinstance(reply, VoteReply)
+            assert isinstance(reply, VoteResponse)
             assert reply.granted is is_granted
 
     run_node(tmp_path, scenario)

@@ -11,7 +11,7 @@ from zlib import crc32
 
 import pytest
 
-from fakeserver.consensus.durable_state import COMPACT_AFTER, DurableState
+from fakeserver.consensus.durable_state import COMPACTION_THRESHOLD, DurableState
 from fakeserver.model.events import (
     AdoptPieces,
     AppendPiece,
@@ -21,18 +21,20 @@ from fakeserver.model.events import (
     SaveBallot,
 )
 from fakeserver.runtime.clock import is_same_boot
-from fakeserver.runtime.state_lines import StateRefused
-from fakeserver.runtime.storage import Storage, cluster_of
+from fakeserver.runtime.state_lines import InvalidStateError
+from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
-from palserver.model.seats import FRESH, Grant, SeatRecord, Version
+from palserver.model.seats import INITIAL_VERSION, RecordVersion, SeatGrant, SeatRecord
 from tests.support.privileges import room_for
 from tests.support.virtual_triad import VirtualTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
-GRANT = Grant(id="i", version="0", count=1, holder_json='{"user":"änn"}', ttl_s=2.0, granted_at=1.0)
-FIRST, SECOND, THIRD = ((Version(7, op),) for op in (1, 2, 3))
-FREE = SeatRecord(feature="X", index=0, version=Version(7, 1), seq=1, grant=None)
-HELD = replace(FREE, index=1, version=Version(7, 2), grant=GRANT)
+GRANT = SeatGrant(
+    id="i", version="0", count=1, holder_json='{"user":"änn"}', ttl_s=2.0, granted_at=1.0
+)
+FIRST, SECOND, THIRD = ((RecordVersion(7, op),) for op in (1, 2, 3))
+FREE = SeatRecord(feature="X", index=0, version=RecordVersion(7, 1), seq=1, grant=None)
+HELD = replace(FREE, index=1, version=RecordVersion(7, 2), grant=GRANT)
 FREED = AppendRecords(records=(FREE,), lineage=FIRST)
 GRANTED = AppendRecords(records=(HELD,), lineage=SECOND)
 WHOLE = DiskImage(ballot=BALLOT, records=(FREE, HELD), lineage=SECOND)
@@ -40,9 +42,9 @@ WHOLE = DiskImage(ballot=BALLOT, records=(FREE, HELD), lineage=SECOND)
 
 def disk(
     folder: Path, *, cluster: str = "c1", boot: str = "boot-1", fsync: bool = False
-) -> Storage:
+) -> NodeStorage:
     """Return the storage of one node."""
-    return Storage(folder, cluster=cluster, boot=boot, fsync=fsync)
+    return NodeStorage(folder, cluster=cluster, boot=boot, fsync=fsync)
 
 
 def load(
@@ -73,13 +75,13 @@ def test_a_ballot_may_be_longer_or_shorter_than_the_one_before(
     """E7: it is overwritten in place only if the new content covers the old one completely."""
     cluster = "c" * length
     with closing(
-        Storage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent)
+        NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent)
     ) as own:
         own.load()
         for term, voted_for in ((1, None), (2, Role.SECONDARY), (3, None), (4, Role.PRIMARY)):
             own.save_ballot(replace(BALLOT, cluster=cluster, term=term, voted_for=voted_for))
             with closing(
-                Storage(
+                NodeStorage(
                     tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent
                 )
             ) as again:
@@ -94,8 +96,8 @@ def test_the_state_of_another_node_of_the_cluster_is_refused(
 ) -> None:
     """With swapped folders, a node would have a vote it never gave (E1)."""
 
-    def of(role: str | None) -> Storage:
-        return Storage(
+    def of(role: str | None) -> NodeStorage:
+        return NodeStorage(
             tmp_path, cluster="c1", boot="b", fsync=False, is_persistent=is_persistent, role=role
         )
 
@@ -105,7 +107,7 @@ def test_the_state_of_another_node_of_the_cluster_is_refused(
     with (
         closing(of("secondary")) as other,
         pytest.raises(
-            StateRefused,
+            InvalidStateError,
             match=r"is that of the primary of this cluster; this node is the secondary\.$",
         ),
     ):
@@ -117,7 +119,7 @@ def test_the_state_of_another_node_of_the_cluster_is_refused(
 def test_a_state_without_a_role_is_accepted(folder: Path) -> None:
     """Older versions did not store the role."""
     with closing(
-        Storage(folder, cluster="c1", boot="boot-1", fsync=False, role="tertiary")
+        NodeStorage(folder, cluster="c1", boot="boot-1", fsync=False, role="tertiary")
     ) as found:
         assert found.load().ballot == BALLOT
 
@@ -163,14 +165,17 @@ def test_an_incomplete_last_line_loses_its_batch(folder: Path, cut: int) -> None
 
 def test_another_nodes_table_counts_from_its_last_piece_on(folder: Path) -> None:
     """E2, E7: until then, and if the transfer begins again, the own table is unchanged."""
-    other = replace(HELD, version=Version(8, 3), grant=replace(GRANT, id="j"))
-    late = (Version(7, 1), Version(8, 3))
+    other = replace(HELD, version=RecordVersion(8, 3), grant=replace(GRANT, id="j"))
+    late = (RecordVersion(7, 1), RecordVersion(8, 3))
     with closing(disk(folder)) as own:
         own.load()
         own.open_log()
         for entry in (
-            AppendPiece(records=(replace(FREE, index=5, version=Version(8, 2)),), since=FRESH),
-            AppendPiece(records=(), since=Version(7, 1)),
+            AppendPiece(
+                records=(replace(FREE, index=5, version=RecordVersion(8, 2)),),
+                since=INITIAL_VERSION,
+            ),
+            AppendPiece(records=(), since=RecordVersion(7, 1)),
             AppendPiece(records=(other,), since=None),
         ):
             own.append(entry)
@@ -185,13 +190,13 @@ def test_another_nodes_table_counts_from_its_last_piece_on(folder: Path) -> None
 # --- compaction -----------------------------------------------------------------------------------
 
 
-def compacted(own: Storage) -> None:
+def compacted(own: NodeStorage) -> None:
     """Copy the table, with one entry in the midst."""
     table = own.table
-    assert table.start_copy((FREE, HELD), SECOND)
-    assert not table.start_copy((FREE, HELD), SECOND)
-    own.append(AppendRecords(records=(replace(HELD, version=Version(7, 3)),), lineage=THIRD))
-    while table.copy_some():
+    assert table.start_compaction((FREE, HELD), SECOND)
+    assert not table.start_compaction((FREE, HELD), SECOND)
+    own.append(AppendRecords(records=(replace(HELD, version=RecordVersion(7, 3)),), lineage=THIRD))
+    while table.copy_next_batch():
         pass
     table.flush_copy()
 
@@ -206,9 +211,9 @@ def test_a_compacted_log_has_the_same_state_and_is_shorter(folder: Path, *, fsyn
             own.append(GRANTED)
         before = (folder / "table.log").stat().st_size
         compacted(own)
-        own.table.end_copy()
+        own.table.finish_compaction()
         assert (folder / "table.log").stat().st_size < before / 4
-    newest = replace(HELD, version=Version(7, 3))
+    newest = replace(HELD, version=RecordVersion(7, 3))
     assert load(folder) == replace(WHOLE, records=(newest, FREE), lineage=THIRD)
 
 
@@ -218,8 +223,8 @@ def test_the_late_flush_of_a_dropped_copy_does_not_end_the_next_one(folder: Path
     with closing(disk(folder)) as own:
         own.load()
         own.open_log()
-        own.table.start_copy(before.records, before.lineage)
-        own.table.end_copy()
+        own.table.start_compaction(before.records, before.lineage)
+        own.table.finish_compaction()
     assert load(folder) == before
 
 
@@ -229,11 +234,11 @@ def test_a_copy_that_another_nodes_table_overtakes_is_dropped(folder: Path) -> N
         own.load()
         own.open_log()
         compacted(own)
-        own.append(AppendPiece(records=(), since=FRESH))
+        own.append(AppendPiece(records=(), since=INITIAL_VERSION))
         own.append(AdoptPieces(lineage=()))
-        assert not own.table.copy_some()
+        assert not own.table.copy_next_batch()
         own.table.flush_copy()
-        own.table.end_copy()
+        own.table.finish_compaction()
     assert load(folder) == DiskImage(ballot=BALLOT)
     assert not (folder / "table.log.new").exists()
 
@@ -247,7 +252,7 @@ def test_a_copy_on_a_full_disk_leaves_the_log_as_it_is(folder: Path, room_bytes:
         own.open_log()
         with room_for(room_bytes), pytest.raises(OSError, match=r"too large|could be written"):
             compacted(own)
-        own.table.drop_copy()
+        own.table.abort_compaction()
     assert load(folder) == WHOLE
 
 
@@ -268,7 +273,7 @@ def test_an_altered_line_in_the_middle_is_refused(folder: Path) -> None:
     """
     log = folder / "table.log"
     log.write_bytes(log.read_bytes().replace(b'["X",0,', b'["X",9,'))
-    with pytest.raises(StateRefused, match=r"table.log was altered: line 2 "):
+    with pytest.raises(InvalidStateError, match=r"table.log was altered: line 2 "):
         load(folder)
 
 
@@ -276,25 +281,25 @@ def test_an_altered_ballot_is_refused(folder: Path) -> None:
     """E7: a ballot is replaced as a whole, so a crash cannot cause this."""
     ballot = folder / "ballot.json"
     ballot.write_bytes(ballot.read_bytes().replace(b'"term":7', b'"term":1'))
-    with pytest.raises(StateRefused, match=r"ballot.json was altered"):
+    with pytest.raises(InvalidStateError, match=r"ballot.json was altered"):
         load(folder)
 
 
 def test_the_state_of_another_cluster_is_refused(folder: Path) -> None:
     """The message names both clusters."""
     with pytest.raises(
-        StateRefused, match=r"belongs to cluster 'c1'; this node is one of cluster 'c2'"
+        InvalidStateError, match=r"belongs to cluster 'c1'; this node is one of cluster 'c2'"
     ):
         load(folder, cluster="c2")
-    assert cluster_of(folder) == "c1"
-    assert cluster_of(folder / "nowhere") is None
+    assert read_cluster_id(folder) == "c1"
+    assert read_cluster_id(folder / "nowhere") is None
 
 
 def test_state_that_is_in_use_is_refused(folder: Path) -> None:
     """Two nodes with the same state would vote twice (E1)."""
     first = disk(folder)
     first.load()
-    with pytest.raises(StateRefused, match=r"is in use by another node\.$"):
+    with pytest.raises(InvalidStateError, match=r"is in use by another node\.$"):
         load(folder)
     first.close()
     assert load(folder).ballot == BALLOT
@@ -305,7 +310,7 @@ def test_a_newer_format_is_refused(folder: Path) -> None:
     content = b'{"format":4,"anything":"else"}'
     (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
     with pytest.raises(
-        StateRefused, match=r"format 4, of another version; this one reads format 3"
+        InvalidStateError, match=r"format 4, of another version; this one reads format 3"
     ):
         load(folder)
 
@@ -369,7 +374,7 @@ def test_borrowed_seats_of_a_killed_node_are_flushed_at_its_next_start(
 ) -> None:
     """B1: it was killed between a write and the flush, and now acknowledges what it reads."""
     grant = replace(GRANT, borrowed_until=borrowed_until)
-    seat = replace(HELD, version=Version(7, 3), grant=grant)
+    seat = replace(HELD, version=RecordVersion(7, 3), grant=grant)
     with closing(disk(folder)) as killed:
         killed.load()
         killed.open_log()
@@ -406,7 +411,7 @@ def test_a_crash_between_two_files_leaves_the_old_ones(folder: Path) -> None:
     assert load(folder) == WHOLE
 
 
-@pytest.mark.parametrize("records", [10, COMPACT_AFTER + 10])
+@pytest.mark.parametrize("records", [10, COMPACTION_THRESHOLD + 10])
 def test_the_records_of_earlier_runs_count_towards_a_compaction(folder: Path, records: int) -> None:
     """E7: or the log of a node that is restarted often grows without bound."""
     with closing(disk(folder)) as earlier:
@@ -415,5 +420,5 @@ def test_the_records_of_earlier_runs_count_towards_a_compaction(folder: Path, re
         earlier.append(AppendRecords(records=(FREE,) * records, lineage=SECOND))
     config = VirtualTriad().hosts[Role.PRIMARY].config
     state = DurableState(config, load(folder), failover_s=1.0, now=0.0)
-    state.add((), 0.0, up_to=Version(7, 3))
-    assert isinstance(state.out[-1], CompactLog) == (records > COMPACT_AFTER)
+    state.append((), 0.0, up_to=RecordVersion(7, 3))
+    assert isinstance(state.effects[-1], CompactLog) == (records > COMPACTION_THRESHOLD)

@@ -27,7 +27,7 @@ CAUSE = "This server waits for a former server."
 def refusing(*, quorum, cause=""):
     """Return a node that refuses in the words of palserver."""
     hint = MasterHint(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
-    return Part(term=7, refusal=hint.refuse().body, holds=False)
+    return Part(term=7, refusal=hint.redirect_or_reject().body, holds=False)
 
 
 def fail(servers, part, kind=NoQuorum):

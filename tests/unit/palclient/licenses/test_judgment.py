@@ -10,7 +10,7 @@ from palclient.licenses.file.checks import check_expiry
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, new_key
 from palclient.licenses.validation import validate_files
-from palserver.licensing.rules.pool_lines import licensed_lines
+from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.licenses import signed
 
 KEY = new_key()
@@ -34,7 +34,7 @@ def seats(verdict):
     read = read_license_file(verdict.license.text.encode())
     assert read.errors == ()
     assert {check_signature(read, line) for line in read.features} == {SignatureStatus.VALID}
-    return {name: sum(each.seats for each in pool) for name, pool in licensed_lines(read).items()}
+    return {name: sum(each.seats for each in pool) for name, pool in build_pool_lines(read).items()}
 
 
 def said(verdict):

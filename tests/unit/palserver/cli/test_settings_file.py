@@ -48,7 +48,7 @@ def test_the_file_means_what_the_flags_do(ini, encoding):
     flags += [f"--alias={each}.example" for each in "abc"]
     read = settings_of("--config", write(ini, *lines, encoding=encoding))
     assert read == replace(settings_of(*flags), config=ini)
-    assert run.flags_of(read) == ["--config", str(ini)]
+    assert run.settings_to_flags(read) == ["--config", str(ini)]
 
 
 def test_a_flag_outranks_the_file_and_that_is_said(ini):
@@ -102,7 +102,7 @@ def test_init_writes_each_key_and_keeps_an_edited_file(ini):
     assert settings_of("--config", ini) == replace(settings_of("--license", ini.parent), config=ini)
     keys = {each.name.replace("_", "-") for each in fields(Settings)}
     keys -= {"config", "more-licenses", "overridden", "origin"}
-    assert keys == settings_file.keys_of(run.new_parser()).keys()
+    assert keys == settings_file.get_actions_by_key(run.build_parser()).keys()
     assert all(f"\n#{key} = " in ini.read_text() for key in keys - {"license"})
     ini.write_text(ini.read_text().replace("#with-etcd", "with-etcd"))
     assert cli.main(["init", str(ini.parent), "--name", "localhost"]) == 0

@@ -6,9 +6,9 @@ import pytest
 import trustme
 
 from palclient import ConfigError
-from palserver.config.changes.reread_plan import make_plan
-from palserver.config.files.loader import read_files
-from palserver.process import read_site
+from palserver.config.changes.reread_plan import plan_reread
+from palserver.config.files.loader import load_files
+from palserver.process import load_server_files
 from tests.support.virtual.configured_site import ini, look, settings_of, site, write  # noqa: F401
 
 
@@ -64,7 +64,7 @@ def test_check_and_reread_both_refuse_an_edit_after_which_nobody_is_served(site,
     write_certificate(ini.with_name("tls.pem"), not_after=datetime(2020, 1, 2, tzinfo=UTC))
     write(ini, line)
     with pytest.raises(ConfigError, match=cause):
-        site.run(site.admin.check([], read_site))
+        site.run(site.admin.check([], load_server_files))
     with pytest.raises(ConfigError, match=cause):
         site.run(site.admin.reread())
     assert cause in look(site)
@@ -77,10 +77,10 @@ def test_beside_a_member_of_a_triad_check_refuses_a_single_license_as_its_start_
     others = "SERVER lic1 0200DEADBEE1 27000\n{}\nSERVER lic3 0200DEADBEE3 27000\n{}"
     site.license.write_text(others.format(*single.split("\n", 1)))
     settings = settings_of("--config", write(ini, "node = secondary"))
-    running = read_files(settings)
-    assert make_plan(running, read_files).restart.role is running.role
+    running = load_files(settings)
+    assert plan_reread(running, load_files).after_restart.role is running.role
     site.license.write_text(single)
-    for predict_or_start in lambda: make_plan(running, read_files), lambda: read_files(settings):
+    for predict_or_start in lambda: plan_reread(running, load_files), lambda: load_files(settings):
         with pytest.raises(ConfigError, match="is a license for one server") as refusal:
             predict_or_start()
         assert "put the license for three back" in refusal.value.advice
@@ -96,7 +96,7 @@ def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart
     write(ini)
     pem.unlink()
     assert look(site).startswith("These settings wait for a restart: tls-cert, allow-plain.")
-    for command in site.admin.check([], read_site), site.admin.reread():
+    for command in site.admin.check([], load_server_files), site.admin.reread():
         result = site.run(command)
         assert (result["changes"], [*result["after_restart"]]) == ([], ["tls-cert", "allow-plain"])
     assert (site.node.files.tls, site.node.files.certificates) == (before.tls, before.certificates)

@@ -12,8 +12,8 @@ from palclient.platforms.ownership import get_current_account
 from palserver import cli
 from palserver.cli import service_settings
 from palserver.config.host import machine
-from palserver.config.message_context import name_keys
-from palserver.process import Server, read_site
+from palserver.config.message_context import replace_flags_with_ini_keys
+from palserver.process import LicenseServer, load_server_files
 from tests.support.console import Visitor
 from tests.support.privileges import as_nobody, open_folder
 from tests.support.servers import HOST, PalServer
@@ -48,7 +48,7 @@ def start(site, *lines, flags=()):
 
 def said_by(site, command):
     """Return the warnings of a running server's ``check`` or ``reread``."""
-    asked = site.admin.check([], read_site) if command == "check" else site.admin.reread()
+    asked = site.admin.check([], load_server_files) if command == "check" else site.admin.reread()
     return " ".join(site.run(asked)["warnings"])
 
 
@@ -80,7 +80,7 @@ def test_the_certificate_of_another_server_is_warned_of_and_gives_way_to_the_rig
     with pytest.raises(ConfigError, match="not for lic2"):
         site.run(site.admin.reread())
     certify(ini, HOST)
-    assert site.run(site.admin.check([], read_site))["problems"] == []
+    assert site.run(site.admin.check([], load_server_files))["problems"] == []
     site.run(site.admin.reread())
     assert site.warnings("certificate") == []
 
@@ -198,7 +198,7 @@ def test_a_taken_port_of_the_setting_is_not_blamed_on_the_server_line(ini):
     with socket.create_server((HOST, 0)) as taken:
         write(ini, "state-dir = state", f"listen = {HOST}:{taken.getsockname()[1]}")
         with pytest.raises(ConfigError, match="another one into listen in"):
-            Server(settings_of("--config", ini)).run()
+            LicenseServer(settings_of("--config", ini)).run()
 
 
 def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
@@ -206,7 +206,7 @@ def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
     lines = "state-dir = state", "access-keys = keys.txt", "allow-plain = yes"
     warnings = check(*lines)[1]
     assert [each.endswith("Add tls-cert in palserver.ini.") for each in warnings] == [True, True]
-    service_settings.warn_of_files(read_site(settings_of("--config", ini)))
+    service_settings.print_config_warnings(load_server_files(settings_of("--config", ini)))
     assert warnings[1] in capsys.readouterr().err
     start(site, *lines)
     assert site.warnings("access-keys") + site.warnings("plain") == warnings
@@ -217,9 +217,14 @@ def test_warnings_name_the_key_in_the_file(site, ini, check, capsys):
 def test_only_flags_that_the_file_decides_become_keys(ini):
     settings = settings_of("--config", write(ini), "--state-dir", ini.parent)
     kept = "Add --force or --state-dir, or run `palserver check --ttl 5`."
-    assert name_keys(kept, settings) == kept
-    assert name_keys("Set --ttl 900.", settings) == "Set ttl = 900 in palserver.ini."
-    assert name_keys("Set --ttl 900.", replace(settings, config=None)) == "Set --ttl 900."
+    assert replace_flags_with_ini_keys(kept, settings) == kept
+    assert (
+        replace_flags_with_ini_keys("Set --ttl 900.", settings) == "Set ttl = 900 in palserver.ini."
+    )
+    assert (
+        replace_flags_with_ini_keys("Set --ttl 900.", replace(settings, config=None))
+        == "Set --ttl 900."
+    )
 
 
 @needs_linux("accounts")

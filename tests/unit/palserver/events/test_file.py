@@ -5,19 +5,21 @@ from datetime import datetime
 import pytest
 
 from palserver.events import file
-from palserver.events.event import Event, Query, read_time
+from palserver.events.event import AuditEvent, EventQuery, parse_time
 
 
 def test_a_flood_washes_out_only_its_own_sort(tmp_path, monkeypatch):
     monkeypatch.setattr(file, "LIMIT_BYTES", 300_000)
-    events = file.EventFile(tmp_path)
-    events.add([Event(n, kind) for n, kind in enumerate(["loan", "remove", "denial", "checkout"])])
+    events = file.EventDatabase(tmp_path)
+    events.add(
+        [AuditEvent(n, kind) for n, kind in enumerate(["loan", "remove", "denial", "checkout"])]
+    )
     for start in range(10, 40_010, 1000):
-        events.add([Event(start + n, "return", "F", "u" * 60) for n in range(1000)])
+        events.add([AuditEvent(start + n, "return", "F", "u" * 60) for n in range(1000)])
     assert sum(each.stat().st_size for each in tmp_path.iterdir()) < 1_200_000
     events.close()
     assert events.path.stat().st_size < 330_000
-    kept = file.read_events(tmp_path, Query(limit=50_000))
+    kept = file.read_events(tmp_path, EventQuery(limit=50_000))
     assert kept[0]["at_us"] == 40_009
     assert len(kept) > 2000
     assert [each["kind"] for each in kept[-4:]] == ["return", "denial", "remove", "loan"]
@@ -39,12 +41,12 @@ def test_a_flood_washes_out_only_its_own_sort(tmp_path, monkeypatch):
     ],
 )
 def test_a_user_is_found_as_typed_and_as_printed(tmp_path, asked, user):
-    events = file.EventFile(tmp_path)
+    events = file.EventDatabase(tmp_path)
     users = [user, "anne", "a", "ax?^", "Weis", "svc-cad-2", "w" * 251]
-    events.add([Event(n, "checkout", "F", each, "pc7") for n, each in enumerate(users)])
+    events.add([AuditEvent(n, "checkout", "F", each, "pc7") for n, each in enumerate(users)])
     events.close()
-    assert [each["user"] for each in file.read_events(tmp_path, Query(user=asked))] == [user]
-    assert file.read_events(tmp_path, Query(user="\udcff\0" * 30_000)) == []
+    assert [each["user"] for each in file.read_events(tmp_path, EventQuery(user=asked))] == [user]
+    assert file.read_events(tmp_path, EventQuery(user="\udcff\0" * 30_000)) == []
 
 
 @pytest.mark.parametrize(
@@ -71,7 +73,7 @@ def test_a_user_is_found_as_typed_and_as_printed(tmp_path, asked, user):
 )
 def test_times(text, is_end, meant):
     now_s = datetime.fromisoformat("2026-06-15T12:00").timestamp()
-    assert read_time(text, now_s, is_end=is_end) == datetime.fromisoformat(meant).timestamp() * 1e6
+    assert parse_time(text, now_s, is_end=is_end) == datetime.fromisoformat(meant).timestamp() * 1e6
 
 
 @pytest.mark.parametrize(
@@ -79,4 +81,4 @@ def test_times(text, is_end, meant):
 )
 def test_what_is_no_time(text):
     with pytest.raises(ValueError, match="write a time as"):
-        read_time(text, 1.8e9, is_end=True)
+        parse_time(text, 1.8e9, is_end=True)

@@ -4,7 +4,13 @@ from collections import Counter
 
 import pytest
 
-from palserver.history.denials import NEW_KINDS, OTHER_USERS, UNLICENSED, WINDOW_S, Denials
+from palserver.history.denials import (
+    MAX_NEW_GROUPS,
+    OTHER_USERS,
+    UNLICENSED,
+    WINDOW_S,
+    DenialAggregator,
+)
 from palserver.licensing.usage_log import request_event
 from palserver.model.requests import Checkout
 
@@ -22,13 +28,13 @@ def event(word="DENIED", why="seats-taken", *, feature="F", address="10.0.0.1", 
 
 def play(timed_events):
     """Return what is listed and counted for pairs of time and event."""
-    denials, listed, counts = Denials(), [], []
+    denials, listed, counts = DenialAggregator(), [], []
     for now, each in timed_events:
-        listed += denials.take_repeats(now)
-        more, counted = denials.fold([each], {"F"}, now)
+        listed += denials.pop_summaries(now)
+        more, counted = denials.aggregate([each], {"F"}, now)
         listed += more
         counts += counted
-    return listed + denials.take_repeats(0, is_last=True), counts
+    return listed + denials.pop_summaries(0, flush_all=True), counts
 
 
 def stands_for(listed):
@@ -60,14 +66,14 @@ def test_made_up_names_are_bounded_for_their_address_alone(name):
     listed, counts = play([*loop[:4_000], (40, neighbour), *loop[4_000:]])
     assert neighbour in listed
     assert stands_for(listed) == len(counts) == 5_001
-    assert len(listed) <= NEW_KINDS + 4
+    assert len(listed) <= MAX_NEW_GROUPS + 4
     rows = Counter((each.feature, each.user) for each in counts)
-    assert len(rows) <= NEW_KINDS + 3
-    assert sum(each.no_seat for each in counts) <= NEW_KINDS + 3
+    assert len(rows) <= MAX_NEW_GROUPS + 3
+    assert sum(each.no_seat for each in counts) <= MAX_NEW_GROUPS + 3
     if name == "feature":
         assert rows == {(UNLICENSED, None): 5_000, ("F", "bob"): 1}
     if name == "user":
-        assert rows["F", OTHER_USERS] >= 5_000 - NEW_KINDS - 1
+        assert rows["F", OTHER_USERS] >= 5_000 - MAX_NEW_GROUPS - 1
 
 
 def test_made_up_users_who_only_wait_are_bounded_too():
@@ -78,8 +84,8 @@ def test_made_up_users_who_only_wait_are_bounded_too():
         for number in range(1_000)
         for word, reason in steps
     )
-    assert len({each.user for each in counts}) == NEW_KINDS + 1
-    assert sum(each.word == "QUEUED" for each in counts) == 1_000
+    assert len({each.user for each in counts}) == MAX_NEW_GROUPS + 1
+    assert sum(each.kind == "QUEUED" for each in counts) == 1_000
     assert sum(each.no_seat for each in counts) == 1_000
 
 

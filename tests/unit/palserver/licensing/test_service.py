@@ -9,8 +9,14 @@ import pytest
 from fakeserver.model.events import Answer, Tick
 from palserver.model.requests import Checkout, ClientCall, Renew, Request, Return, Status, Usage
 from palserver.model.roles import Role
-from palserver.model.seats import first_number
-from palserver.model.timing import CLOCK_MARGIN, DEAD_S, lease_ttl_s, poll_s, smallest_ttl_s
+from palserver.model.seats import first_fencing_token
+from palserver.model.timing import (
+    CLOCK_DRIFT_MARGIN,
+    MIN_TOMBSTONE_LIFETIME_S,
+    clamp_ttl_s,
+    min_ttl_for_failover_s,
+    queue_poll_interval_s,
+)
 from tests.support.virtual_triad import (
     FAILOVER_S,
     HEARTBEAT_S,
@@ -23,7 +29,7 @@ from tests.support.virtual_triad import (
 )
 
 A = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER, nonce="n1")
-HELD_S = TTL_S * (1 + CLOCK_MARGIN)
+HELD_S = TTL_S * (1 + CLOCK_DRIFT_MARGIN)
 
 
 @pytest.fixture
@@ -222,7 +228,7 @@ def test_seq_never_decreases_in_a_failover(triad: VirtualTriad) -> None:
     do(triad, Return(ids=("a",)))
     triad.crash(PRIMARY)
     triad.run_until_serving(1.0)
-    assert do(triad, replace(A, id="b")).body["seq"] == first_number(2) + 1
+    assert do(triad, replace(A, id="b")).body["seq"] == first_fencing_token(2) + 1
 
 
 def test_a_number_that_was_lost_with_its_grant_is_not_given_again(triad: VirtualTriad) -> None:
@@ -373,7 +379,7 @@ def test_the_ttl_is_what_was_asked_for_as_far_as_it_outlives_a_failover(
     asked_s: float, given_s: float
 ) -> None:
     """The server's own ttl is the maximum (E2)."""
-    assert lease_ttl_s(asked_s, ttl_s=180.0, failover_s=79.0) == pytest.approx(given_s, abs=0.01)
+    assert clamp_ttl_s(asked_s, ttl_s=180.0, failover_s=79.0) == pytest.approx(given_s, abs=0.01)
 
 
 @pytest.mark.parametrize("failover_s", [0.1, 0.395, 4.0, 10.0, 31.0, 79.0, 400.0])
@@ -383,7 +389,7 @@ def test_the_smallest_ttl_just_fits_and_a_smaller_one_does_not(failover_s: float
         attempt_s, probe_s, spread_s = min(5, ttl_s / 12), min(0.5, ttl_s / 24), min(1, ttl_s / 12)
         return 0.646 * ttl_s - (failover_s + attempt_s + 2 * probe_s + spread_s)
 
-    smallest = smallest_ttl_s(failover_s)
+    smallest = min_ttl_for_failover_s(failover_s)
     assert spare_s(smallest) == pytest.approx(0, abs=1e-9)
     assert spare_s(smallest * 0.99) < 0 < spare_s(smallest * 1.01)
 
@@ -418,7 +424,7 @@ def test_a_repeated_return_is_accepted(triad: VirtualTriad) -> None:
 def test_a_dead_id_is_forgotten_after_a_minute(triad: VirtualTriad) -> None:
     """Protocol, Identity: dead for max(ttl, 60 s)."""
     do(triad, Return(ids=("a",)))
-    triad.run(DEAD_S)
+    triad.run(MIN_TOMBSTONE_LIFETIME_S)
     assert name(do(triad, A)) == "id-returned"
     triad.run(2.0)
     assert do(triad, A).status == 201
@@ -436,7 +442,7 @@ def test_a_busy_node_forgets_dead_ids_too(
         lambda role, event: handle(role, request if isinstance(event, Tick) else event),
     )
     do(triad, Return(ids=("a",)))
-    triad.run(DEAD_S + 2.0)
+    triad.run(MIN_TOMBSTONE_LIFETIME_S + 2.0)
     assert do(triad, A).status == 201
 
 
@@ -503,7 +509,7 @@ def test_a_place_that_was_given_up_stays_so_after_a_failover(
     if given_up == "returned":
         do(triad, Return(ids=("b",)))
     else:
-        max_wait_s = 3 * poll_s(TTL_S) + FAILOVER_S
+        max_wait_s = 3 * queue_poll_interval_s(TTL_S) + FAILOVER_S
         for _ in range(20):
             do(triad, second)
             do(triad, Renew(ids=("a",)))
@@ -526,7 +532,7 @@ def test_a_client_that_stopped_polling_leaves_the_queue_of_the_new_master(
     full_with_a_line(triad)
     fail_over(triad)
     assert usage(triad)["queued"] == 2
-    triad.run(3 * poll_s(TTL_S) + FAILOVER_S + 0.01)
+    triad.run(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + 0.01)
     assert usage(triad)["queued"] == 0
 
 
@@ -549,7 +555,7 @@ def test_a_queued_checkout_gets_the_seat_before_a_later_one(
         202,
         1,
         1,
-        poll_s(TTL_S),
+        queue_poll_interval_s(TTL_S),
     )
     assert do(triad, replace(A, id="c", count=2, queue=True)).body["position"] == 2
     do(triad, Return(ids=("a",)))
@@ -566,7 +572,7 @@ def test_a_place_in_the_queue_ends_without_polling_or_by_a_return(triad: Virtual
         do(triad, replace(A, id=identity, queue=True))
     do(triad, Return(ids=("b",)))
     assert usage(triad)["queued"] == 1
-    triad.run(3 * poll_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
+    triad.run(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
     assert usage(triad)["queued"] == 0
 
 
@@ -599,7 +605,7 @@ def test_with_flexnet_grants_a_new_master_starts_empty() -> None:
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
     second = do(triad, replace(A, id="b"))
-    assert (second.status, second.body["seq"]) == (201, first_number(2) + 1)
+    assert (second.status, second.body["seq"]) == (201, first_fencing_token(2) + 1)
     assert name(do(triad, replace(A, reclaim={"seq": 1}))) == "seats-taken"
     do(triad, Return(ids=("b",)))
     assert do(triad, replace(A, id="gone")).status == 201  # the return is forgotten, too

@@ -7,10 +7,10 @@ import pytest
 
 from palclient.licenses.options import addresses, names
 from palserver.licensing.allocation import seat_selector
-from palserver.licensing.allocation.free_seats import FreeSeats
-from palserver.licensing.allocation.seat_selector import SeatChoice
+from palserver.licensing.allocation.free_seats import FreeSeatCounter
+from palserver.licensing.allocation.seat_selector import SeatSelector
 from palserver.licensing.rules import pool_lines, reservations
-from palserver.model.license_lines import LicensedLine, all_spans
+from palserver.model.license_lines import PoolLine, all_spans
 from palserver.model.requests import Checkout
 from tests.support.virtual.master import DAY_S, Master
 
@@ -20,13 +20,17 @@ def licensed(*terms, **policy):
 
 
 def holders(master):
-    return {seat.index: seat.grant.id for seat in master.table.held() if seat.feature == "A"}
+    return {
+        seat.index: seat.grant.id for seat in master.table.held_checkouts() if seat.feature == "A"
+    }
 
 
 def count_free(master, version):
     spans = all_spans(master.config.lines["A"])
-    free_seats = FreeSeats(master.table, master.service.state.groups, "A", spans, None)
-    return free_seats.offer(Checkout(id="x", feature="A", version=version, count=1, holder={})).free
+    free_seats = FreeSeatCounter(master.table, master.service.state.groups, "A", spans, None)
+    return free_seats.get_availability(
+        Checkout(id="x", feature="A", version=version, count=1, holder={})
+    ).free
 
 
 @pytest.mark.parametrize("module", [addresses, names, reservations, seat_selector, pool_lines])
@@ -48,9 +52,9 @@ def test_two_holders_move_for_one_checkout():
 def test_a_holder_leaves_rival_orders_that_carry_their_limit():
     master = licensed("1.0 permanent 4")
     lines = (
-        LicensedLine(version="1.0", seats=2, rivalry="A"),
-        LicensedLine(version="1.0", seats=1),
-        LicensedLine(version="2.0", seats=1, rivalry="A", rival=1),
+        PoolLine(version="1.0", seats=2, overlap_group="A"),
+        PoolLine(version="1.0", seats=1),
+        PoolLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
     )
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
     assert (master.take("ann"), master.take("bob")) == (201, 201)
@@ -64,8 +68,8 @@ def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
     master = licensed("2.0 permanent 2 sort=1", "1.0 permanent 1")
     spans, state = all_spans(master.config.lines["A"]), master.service.state
     pool = {"feature": "A", "lines": master.config.lines, "licensed": spans, "fitting": spans}
-    choice = SeatChoice(table=master.table, groups=state.groups, holder={}, **pool)
-    assert list(choice.free(kept)) == order
+    choice = SeatSelector(table=master.table, groups=state.groups, holder={}, **pool)
+    assert list(choice.iter_free_seats(kept)) == order
 
 
 def test_a_lease_of_an_old_version_leaves_the_new_seat_free_but_a_loan_does_not():
@@ -101,4 +105,4 @@ def test_the_way_with_the_fewest_further_seats_is_taken(shares_suite, of_suite):
     if shares_suite:
         assert master.take("b", feature="B") == 201
     assert master.take("a") == 201
-    assert bool(master.table.holding("suite:a")) == bool(of_suite)
+    assert bool(master.table.first_seat("suite:a")) == bool(of_suite)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from palserver.model.clock_trust import ClockTrust, Epochs
+from palserver.model.clock_trust import ClockJumpMonitor, ClockOffsets
 from palserver.model.node_config import NodeConfig
 from palserver.model.roles import Role
-from palserver.node.configuration import with_clock
+from palserver.node.configuration import with_clock_state
 from tests.support.virtual.site import DAY_S, HOUR_S, Site
 
 YEAR_S = 365 * DAY_S
@@ -116,19 +116,19 @@ def test_a_ttl_that_is_too_short_is_raised(site):
     [([], 0), ([-9000], -9000), ([9000], 0), ([-9000, 0], 0), ([-900, -9000], -900)],
 )
 def test_a_triad_deletes_by_the_time_that_a_majority_has_reached(others, safe_s):
-    trust = ClockTrust(0.0, 0.0)
-    trust.others = {f"lic{n}": Epochs(each, each) for n, each in enumerate(others)}
+    trust = ClockJumpMonitor(0.0, 0.0)
+    trust.peers = {f"lic{n}": ClockOffsets(each, each) for n, each in enumerate(others)}
     assert trust.safe_epoch_s == safe_s
     assert len(list(trust.alerts())) == sum(map(bool, others))
 
 
 def test_a_jump_to_the_time_of_another_server_is_a_correction_unless_that_has_jumped_too():
-    trust = ClockTrust(DAY_S, 0.0)
-    trust.others = {"lic2": Epochs(0.0, DAY_S)}
-    trust.follow(0.0, 0.0)
-    assert trust.is_in_doubt
-    trust.others = {"lic2": Epochs(0.0, 0.0)}
-    trust.follow(0.0, 0.0)
+    trust = ClockJumpMonitor(DAY_S, 0.0)
+    trust.peers = {"lic2": ClockOffsets(0.0, DAY_S)}
+    trust.update(0.0, 0.0)
+    assert trust.has_unconfirmed_jump
+    trust.peers = {"lic2": ClockOffsets(0.0, 0.0)}
+    trust.update(0.0, 0.0)
     assert list(trust.alerts()) == []
 
 
@@ -144,9 +144,9 @@ def test_a_jump_to_the_time_of_another_server_is_a_correction_unless_that_has_ju
     ],
 )
 def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe_s):
-    trust = ClockTrust(0.0, 0.0)
-    trust.voters = [Epochs(*each) for each in voters]
-    config = with_clock(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
+    trust = ClockJumpMonitor(0.0, 0.0)
+    trust.last_known_peers = [ClockOffsets(*each) for each in voters]
+    config = with_clock_state(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
     assert (config.wall_epoch_s, config.safe_epoch_s) == (wall_s, safe_s)
 
 
@@ -163,10 +163,10 @@ def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe
     ],
 )
 def test_one_other_clock_decides_only_if_it_speaks_against_a_jump(jump_s, other_s, decides_s):
-    trust = ClockTrust(0.0, 0.0)
-    trust.follow(jump_s, 0.0)
-    trust.voters = [Epochs(other_s, other_s)]
-    config = with_clock(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
+    trust = ClockJumpMonitor(0.0, 0.0)
+    trust.update(jump_s, 0.0)
+    trust.last_known_peers = [ClockOffsets(other_s, other_s)]
+    config = with_clock_state(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
     assert config.wall_epoch_s == decides_s
     is_said = any("before its jump agree" in each.text for each in trust.alerts())
     assert is_said is (decides_s != jump_s)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from palserver.model.seats import DeadId, Version
+from palserver.model.seats import CheckoutTombstone, RecordVersion
 
 
 def test_a_value_is_determined_by_all_its_members() -> None:
-    value = DeadId(id="a", version=Version(1, 2))
+    value = CheckoutTombstone(id="a", version=RecordVersion(1, 2))
     assert {value, replace(value)} == {value}
-    others: list[object] = [replace(value, id="b"), replace(value, version=Version(1, 3)), None]
+    others: list[object] = [
+        replace(value, id="b"),
+        replace(value, version=RecordVersion(1, 3)),
+        None,
+    ]
     assert value not in others
     assert repr(value) == "DeadId(id='a', version=Version(term=1, op=2))"

@@ -23,7 +23,7 @@ from palserver.model.json_fields import (
     read_object,
     read_text,
 )
-from palserver.model.limits import NUMBER_LIMIT
+from palserver.model.limits import MAX_JSON_INTEGER
 
 COUNT = partial(read_int, minimum=1, maximum=9)
 NAME = printable(minimum=1, maximum=3)
@@ -34,7 +34,7 @@ NAME = printable(minimum=1, maximum=3)
     [
         (read_int, 0, 0),
         (read_int, 2.0, 2),
-        (read_int, NUMBER_LIMIT, NUMBER_LIMIT),
+        (read_int, MAX_JSON_INTEGER, MAX_JSON_INTEGER),
         (COUNT, 9, 9),
         (read_number, 1, 1.0),
         (read_number, -0.5, -0.5),
@@ -99,7 +99,7 @@ def both_ways(function: Callable[[], object]) -> set[str]:
     """Return the results or errors with msgspec and without it."""
     results = set()
     for is_fast in (True, False):
-        with patch.object(json_fields, "IS_FAST", is_fast):
+        with patch.object(json_fields, "HAS_MSGSPEC", is_fast):
             try:
                 results.add(repr(function()))
             except (ValueError, RecursionError) as error:
@@ -130,5 +130,5 @@ def test_msgspec_changes_no_decoded_value_and_no_error(content: bytes) -> None:
 
 def test_the_report_log_has_spaces_either_way() -> None:
     """People search it for ``"event": "OUT"``."""
-    line = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, is_spaced=True)
+    line = partial(json_fields.to_json, {"event": "OUT", "a": [1, 2]}, spaced=True)
     assert both_ways(line) == {repr('{"event": "OUT", "a": [1, 2]}')}

@@ -10,18 +10,18 @@ import pytest
 
 from palserver.model.record_codec import record_from_json, record_to_json
 from palserver.model.seats import (
-    DEAD_LIMIT,
-    DeadId,
-    Grant,
+    MAX_TOMBSTONES,
+    CheckoutTombstone,
     Record,
+    RecordVersion,
+    SeatGrant,
     SeatRecord,
-    Table,
-    Version,
+    SeatTable,
     new_grant,
 )
 
 POOL = {"RISK": 3}
-GRANT = Grant(
+GRANT = SeatGrant(
     id="a",
     version="1.0",
     count=2,
@@ -37,13 +37,13 @@ def free_of(made, total=3):
     return list(made.free("RISK", range(total)))
 
 
-def table(*records: Record) -> Table:
+def table(*records: Record) -> SeatTable:
     """Return a table with these records."""
-    return Table(POOL, records, now=0.0)
+    return SeatTable(POOL, records, now=0.0)
 
 
 def seats(
-    identity: str, version: Version, *, count: int = 2, first: int = 0, seq: int = 1
+    identity: str, version: RecordVersion, *, count: int = 2, first: int = 0, seq: int = 1
 ) -> tuple[SeatRecord, ...]:
     """Return the records of a checkout."""
     grant = replace(GRANT, id=identity, count=count)
@@ -56,9 +56,9 @@ def seats(
 @pytest.mark.parametrize(
     "record",
     [
-        *seats("a", Version(3, 4)),
-        replace(seats("a", Version(3, 4))[0], grant=None),
-        DeadId(id="a", version=Version(1, 2)),
+        *seats("a", RecordVersion(3, 4)),
+        replace(seats("a", RecordVersion(3, 4))[0], grant=None),
+        CheckoutTombstone(id="a", version=RecordVersion(1, 2)),
     ],
 )
 def test_every_record_is_the_same_after_json(record: Record) -> None:
@@ -90,7 +90,7 @@ def test_a_seat_has_a_record_after_its_first_grant_and_the_lowest_free_is_grante
     """E8: a fresh pool has no records, so its size costs nothing."""
     made = table()
     assert made.records() == ()
-    made.apply(made.granted(GRANT, "RISK", Version(1, 2), free_of(made)[:2]), 0.0)
+    made.apply(made.plan_grant(GRANT, "RISK", RecordVersion(1, 2), free_of(made)[:2]), 0.0)
     assert len(made) == len(made.records()) == 2
     assert free_of(made) == [2]
 
@@ -98,32 +98,35 @@ def test_a_seat_has_a_record_after_its_first_grant_and_the_lowest_free_is_grante
 def test_a_seat_may_change_hands_within_one_batch() -> None:
     """E2: a node that was away receives many operations at once."""
     made = table()
-    first, second = seats("a", Version(1, 2)), seats("b", Version(1, 4), count=1, first=1)
-    free = [replace(seat, version=Version(1, 3), grant=None) for seat in first]
+    first, second = (
+        seats("a", RecordVersion(1, 2)),
+        seats("b", RecordVersion(1, 4), count=1, first=1),
+    )
+    free = [replace(seat, version=RecordVersion(1, 3), grant=None) for seat in first]
     made.apply((*first, *free, *second), 0.0)
-    assert made.holding("a") is None
-    assert made.holding("b") == second[0]
+    assert made.first_seat("a") is None
+    assert made.first_seat("b") == second[0]
     assert free_of(made) == [0, 2]
 
 
 def test_a_copy_without_records_has_their_seats_free_and_leaves_the_table_as_it_is() -> None:
     """E2: what no later master knows is dropped from a copy, until that is complete."""
-    old, new = seats("a", Version(1, 2), count=1), seats("b", Version(1, 5), first=1)
-    dead = DeadId(id="c", version=Version(1, 6))
+    old, new = seats("a", RecordVersion(1, 2), count=1), seats("b", RecordVersion(1, 5), first=1)
+    dead = CheckoutTombstone(id="c", version=RecordVersion(1, 6))
     made = table(*old, *new, dead)
-    copy = made.without((*new, dead))
+    copy = made.copy_without((*new, dead))
     assert copy.records() == old
-    assert (free_of(copy), copy.holding("b"), copy.dead("c")) == ([1, 2], None, None)
-    assert (free_of(made), made.holding("b"), made.dead("c")) == ([], new[0], dead)
+    assert (free_of(copy), copy.first_seat("b"), copy.get_tombstone("c")) == ([1, 2], None, None)
+    assert (free_of(made), made.first_seat("b"), made.get_tombstone("c")) == ([], new[0], dead)
 
 
 @pytest.mark.parametrize("count", [1, 2, 40])
 def test_free_seats_are_those_without_a_holder_whatever_came_at_once(count: int) -> None:
     """E8."""
-    made = Table({"RISK": 50}, now=0.0)
-    made.apply(seats("a", Version(1, 2), count=count, first=5), 0.0)
+    made = SeatTable({"RISK": 50}, now=0.0)
+    made.apply(seats("a", RecordVersion(1, 2), count=count, first=5), 0.0)
     assert free_of(made, 50) == [*range(5), *range(5 + count, 50)]
-    made.apply(made.freed("a", Version(1, 3)), 0.0)
+    made.apply(made.plan_release("a", RecordVersion(1, 3)), 0.0)
     assert free_of(made, 50) == [*range(50)]
 
 
@@ -140,7 +143,7 @@ def test_a_nonce_that_is_the_id_takes_no_memory() -> None:
         granted_at=12.25,
         nonce=nonce,
     )
-    granted = table().granted(grant, "RISK", Version(1, 2), [0])[0]
+    granted = table().plan_grant(grant, "RISK", RecordVersion(1, 2), [0])[0]
     read = record_from_json(json.loads(json.dumps(record_to_json(granted))))
     assert isinstance(read, SeatRecord)
     for kept in (granted.grant, read.grant):
@@ -155,12 +158,14 @@ def test_a_seat_takes_little_memory_also_if_each_has_another_holder() -> None:
         holder = {"user": f"user{index}", "host": f"pc{index}", "app": "risk", "pid": index}
         grant = replace(GRANT, id=f"{index:036}", count=1, holder_json=json.dumps(holder))
         seat = SeatRecord(
-            feature="X", index=index, version=Version(1, index), seq=index, grant=grant
+            feature="X", index=index, version=RecordVersion(1, index), seq=index, grant=grant
         )
         lines.append(json.dumps(record_to_json(seat)))
     tracemalloc.start()
     try:
-        made = Table({"X": count}, (record_from_json(json.loads(line)) for line in lines), now=0.0)
+        made = SeatTable(
+            {"X": count}, (record_from_json(json.loads(line)) for line in lines), now=0.0
+        )
         taken_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -169,39 +174,45 @@ def test_a_seat_takes_little_memory_also_if_each_has_another_holder() -> None:
 
 def test_the_newest_version_of_a_seat_wins_in_whatever_order_it_comes() -> None:
     """E3."""
-    old, new = seats("old", Version(1, 9), count=1), seats("new", Version(2, 2), count=1)
+    old, new = (
+        seats("old", RecordVersion(1, 9), count=1),
+        seats("new", RecordVersion(2, 2), count=1),
+    )
     for order in ((old, new), (new, old)):
         made = table()
         for records in order:
             made.apply(records, 0.0)
-        assert made.holding("old") is None
-        assert made.holding("new") is not None
+        assert made.first_seat("old") is None
+        assert made.first_seat("new") is not None
 
 
 def test_seq_is_remembered_by_a_freed_seat() -> None:
     """Protocol, Identity: seq never decreases, even while the seat is free."""
-    made = table(*seats("a", Version(1, 5), seq=7))
-    made.apply(made.freed("a", Version(1, 6)), 0.0)
-    assert Table(POOL, made.records(), now=0.0).seq == 7
+    made = table(*seats("a", RecordVersion(1, 5), seq=7))
+    made.apply(made.plan_release("a", RecordVersion(1, 6)), 0.0)
+    assert SeatTable(POOL, made.records(), now=0.0).seq == 7
 
 
 def test_of_dead_ids_the_oldest_go_first() -> None:
     """Protocol, Identity: at most 10,000."""
     made = table()
     made.apply(
-        [DeadId(id=str(number), version=Version(1, number)) for number in range(DEAD_LIMIT + 1)],
+        [
+            CheckoutTombstone(id=str(number), version=RecordVersion(1, number))
+            for number in range(MAX_TOMBSTONES + 1)
+        ],
         0.0,
     )
-    assert made.dead("0") is None
-    assert made.dead("1") is not None
-    assert made.dead(str(DEAD_LIMIT)) is not None
+    assert made.get_tombstone("0") is None
+    assert made.get_tombstone("1") is not None
+    assert made.get_tombstone(str(MAX_TOMBSTONES)) is not None
 
 
 def test_a_license_that_shrank_frees_what_is_held_and_grants_no_more_than_it_has() -> None:
     """E8: seats beyond the pool stay with their holders, and are not granted again."""
-    made = Table({"RISK": 1}, seats("a", Version(1, 5)), now=0.0)
+    made = SeatTable({"RISK": 1}, seats("a", RecordVersion(1, 5)), now=0.0)
     assert free_of(made, 1) == []
-    assert made.in_use("RISK") == len(seats("a", Version(1, 5))) > 1
-    made.apply(made.freed("a", Version(1, 6)), 0.0)
+    assert made.seats_in_use("RISK") == len(seats("a", RecordVersion(1, 5))) > 1
+    made.apply(made.plan_release("a", RecordVersion(1, 6)), 0.0)
     assert free_of(made, 1) == [0]
-    assert list(made.taken("RISK")) == []
+    assert list(made.held_indexes("RISK")) == []

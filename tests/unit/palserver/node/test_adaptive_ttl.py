@@ -9,10 +9,10 @@ import pytest
 import trustme
 
 from palserver.licensing.handlers import ttl_extension
-from palserver.licensing.handlers.ttl_extension import LENGTHENED_AT_ONCE
+from palserver.licensing.handlers.ttl_extension import MAX_EXTENSIONS_PER_REQUEST
 from palserver.model.requests import ClientCall, Renew, Usage
 from palserver.model.seats import SeatRecord
-from palserver.node.adaptive_ttl import GrowingTtl
+from palserver.node.adaptive_ttl import AdaptiveTtl
 from palserver.web import reconnect_estimate
 from tests.support.virtual.master import DAY_S, Master
 from tests.support.virtual.site import Site
@@ -28,7 +28,7 @@ def site(tmp_path):
 
 
 def grow(site, handshakes_s=CAMPUS_S):
-    site.node.growing_ttl.follow(handshakes_s, ttl_s=site.node.config.ttl_s, failover_s=0.0)
+    site.node.adaptive_ttl.update(handshakes_s, ttl_s=site.node.config.ttl_s, failover_s=0.0)
     site.wait(0.25)
 
 
@@ -53,9 +53,9 @@ def renewed_for(site, *ids):
     ],
 )
 def test_the_ttl_and_its_warning(handshakes_s, ttl_s, is_given, grown_s, warning):
-    growing = GrowingTtl(is_given=is_given)
-    growing.follow(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
-    assert growing.grown_s == grown_s
+    growing = AdaptiveTtl(fixed=is_given)
+    growing.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
+    assert growing.extended_ttl_s == grown_s
     assert [warning in each.text for each in growing.alerts] == [True] * bool(warning)
 
 
@@ -120,7 +120,7 @@ def test_a_repeated_renewal_does_not_hear_it_before_it_is_stored(site):
     grow(site)
 
     async def renew_twice():
-        answers = [site.node.call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
+        answers = [site.node.handle_call(ClientCall(request=Renew(ids=("a",)))) for _ in range(2)]
         assert not any(each.done() for each in answers)
         return [(await each).body["results"]["a"]["ttl_s"] for each in answers]
 
@@ -151,16 +151,16 @@ def test_no_client_hears_it_while_the_disk_is_full(site):
 
 
 def test_many_leases_of_one_client_follow_in_several_writes(site):
-    ids = [f"lease {number}" for number in range(LENGTHENED_AT_ONCE + 5)]
+    ids = [f"lease {number}" for number in range(MAX_EXTENSIONS_PER_REQUEST + 5)]
     for each in ids:
         site.take(each)
     grow(site)
-    assert renewed_for(site, *ids).count(360) == LENGTHENED_AT_ONCE
+    assert renewed_for(site, *ids).count(360) == MAX_EXTENSIONS_PER_REQUEST
     assert set(renewed_for(site, *ids)) == {360}
 
 
 def test_leases_with_many_seats_follow_in_several_writes(site, monkeypatch):
-    monkeypatch.setattr(ttl_extension, "SEATS_LIMIT", 5)
+    monkeypatch.setattr(ttl_extension, "MAX_SEATS_PER_CHECKOUT", 5)
     for each in "ab":
         site.take(each, count=5)
     grow(site)
@@ -172,9 +172,9 @@ def test_a_lease_that_has_outlived_its_license_ends_instead():
     master = Master("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
     assert master.take("a") == 201
     master.wait(5 * DAY_S)
-    assert master.table.holding("a")
-    master.service.state.grown_ttl_s = 10 * DAY_S
-    decision = master.service.serve(Renew(ids=("a",)), waited_s=0.0, now=master.now)
+    assert master.table.first_seat("a")
+    master.service.state.extended_ttl_s = 10 * DAY_S
+    decision = master.service.handle_request(Renew(ids=("a",)), waited_s=0.0, now=master.now)
     assert [each.grant for each in decision.records if isinstance(each, SeatRecord)] == [None]
 
 
@@ -182,7 +182,7 @@ def test_it_waits_while_the_store_is_behind(site, monkeypatch):
     site.take("a")
     grow(site)
     with monkeypatch.context() as patch:
-        patch.setattr("palserver.licensing.handlers.renewals.BACKLOG_LIMIT", 0)
+        patch.setattr("palserver.licensing.handlers.renewals.MAX_PENDING_RECORDS", 0)
         assert renewed_for(site, "a") == [120]
     assert renewed_for(site, "a") == [360]
 
@@ -194,8 +194,8 @@ def test_handshakes_are_measured_only_for_many_desktops_with_tls(monkeypatch):
     )
 
     async def follow(*steps):
-        desktops = reconnect_estimate.Crowd()
-        return [await desktops.handshakes_s(*step) for step in steps]
+        desktops = reconnect_estimate.ReconnectEstimator()
+        return [await desktops.estimate_s(*step) for step in steps]
 
     assert asyncio.run(follow((199, tls), (1000, None))) == [0, 0]
     assert asyncio.run(follow((1000, tls), (2000, tls), (1999, tls))) == [4, 8, 8]

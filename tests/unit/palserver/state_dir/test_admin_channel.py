@@ -2,11 +2,11 @@
 
 import pytest
 
-from palserver.state_dir.admin_channel import NAME, NotRunning, send_command
+from palserver.state_dir.admin_channel import ADMIN_FILE, ServerNotRunningError, send_command
 
 
 @pytest.mark.parametrize("text", ["[]", "null", "7", '"port"', "{}", "{"])
 def test_a_damaged_file_means_that_no_server_runs(tmp_path, text):
-    (tmp_path / NAME).write_text(text)
-    with pytest.raises(NotRunning, match="No palserver is running"):
+    (tmp_path / ADMIN_FILE).write_text(text)
+    with pytest.raises(ServerNotRunningError, match="No palserver is running"):
         send_command(tmp_path, "served")

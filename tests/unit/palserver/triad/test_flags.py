@@ -10,8 +10,8 @@ import pytest
 
 from palclient.licenses.file.reader import read_license_file
 from palserver.cli import main
-from palserver.model.timing import smallest_ttl_s
-from palserver.triad.configuration import lease_s, safe_ttl_s
+from palserver.model.timing import min_ttl_for_failover_s
+from palserver.triad.configuration import etcd_lease_ttl_s, min_safe_ttl_s
 from tests.support.etcd.cluster import free_port
 from tests.support.processes import ROOT
 from tests.support.servers import palserver
@@ -78,7 +78,9 @@ def test_the_election_timeout_follows_the_heartbeat(tmp_path, capsys, interval, 
     assert f"heartbeat-interval: {timeout_ms // 10}\nelection-timeout: {timeout_ms}\n" in printed
     assert f"round trips of up to {timeout_ms // 10} ms" in printed
     read = read_license_file(path)
-    assert safe_ttl_s(read) >= smallest_ttl_s(lease_s(read) + 3 * timeout_ms / 1000)
+    assert min_safe_ttl_s(read) >= min_ttl_for_failover_s(
+        etcd_lease_ttl_s(read) + 3 * timeout_ms / 1000
+    )
 
 
 @pytest.mark.skipif(not shutil.which("sh"), reason="needs a shell")

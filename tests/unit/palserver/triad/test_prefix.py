@@ -7,27 +7,33 @@ from types import SimpleNamespace
 import pytest
 
 from palserver.triad import prefix
-from palserver.triad.election.roster import Presence, Roster
-from palserver.triad.election.session import SERVERS as PRESENT
-from palserver.triad.etcd.client import PERMISSION_DENIED, Entry, EtcdError
-from palserver.triad.prefix import MEMORY, Evidence, PrefixFinder
-from palserver.triad.replication.lineage import META, Lineage, TableMeta, WriteId
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
+from palserver.triad.election.session import SERVERS_PREFIX as PRESENT
+from palserver.triad.etcd.client import PERMISSION_DENIED, EtcdError, KeyValue
+from palserver.triad.prefix import PREFIX_FILE, KeyPrefixFinder, PrefixMatchScore
+from palserver.triad.replication.lineage import (
+    META_KEY,
+    SeatTableLineage,
+    SeatTableMetadata,
+    WriteId,
+)
 
 SERVERS = ["27000@a", "27000@b", "27000@c"]
 OLD, NEW = "/palserver/old/", "/palserver/new/"
 OWN, PEER = (
-    Presence(server=each, name=each, servers=SERVERS, alphabetical=SERVERS) for each in SERVERS[:2]
+    PublishedServerInfo(server=each, name=each, servers=SERVERS, alphabetical=SERVERS)
+    for each in SERVERS[:2]
 )
 
 
 def start(folder, servers=SERVERS, *, found=None):
     """Return a stand-in for etcd and its finder, for a license of the vendor "new"."""
     etcd = SimpleNamespace(prefix=found)
-    return etcd, PrefixFinder(etcd, folder, ["new"], servers)
+    return etcd, KeyPrefixFinder(etcd, folder, ["new"], servers)
 
 
 def meet(folder, *peers, **more):
-    roster = Roster(own=OWN, others={each.server: each for each in peers}, **more)
+    roster = ClusterState(local=OWN, other_servers={each.server: each for each in peers}, **more)
     asyncio.run(start(folder, found=OLD)[1].note(roster))
 
 
@@ -39,7 +45,11 @@ def test_the_prefix_is_remembered_once_a_peer_was_met_there(tmp_path):
 
 
 def test_a_folder_with_the_table_of_another_triad_is_not_remembered(tmp_path):
-    meet(tmp_path, PEER, lineage=Lineage(meta=TableMeta(servers=["27000@x", "27000@y", "27000@z"])))
+    meet(
+        tmp_path,
+        PEER,
+        lineage=SeatTableLineage(meta=SeatTableMetadata(servers=["27000@x", "27000@y", "27000@z"])),
+    )
     assert start(tmp_path)[0].prefix is None
 
 
@@ -51,7 +61,7 @@ def test_the_memory_outlasts_a_new_machine_but_not_a_copy_to_another_triad(tmp_p
 
 @pytest.mark.parametrize("text", ["", "[]", '{"prefix": "/other/", "servers": ["27000@a"]}'])
 def test_a_damaged_memory_is_passed_over(tmp_path, text):
-    (tmp_path / MEMORY).write_text(text)
+    (tmp_path / PREFIX_FILE).write_text(text)
     assert start(tmp_path)[0].prefix is None
 
 
@@ -63,9 +73,9 @@ def test_a_lone_server_moves_only_to_both_others(tmp_path, monkeypatch, peers, c
         return [OLD]
 
     async def weigh(folder, *_):
-        return Evidence(peers=peers * (folder == OLD))
+        return PrefixMatchScore(peers=peers * (folder == OLD))
 
-    monkeypatch.setattr(prefix, "LOOK_S", 0.0)
+    monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.0)
     finder = start(tmp_path, found=NEW)[1]
     monkeypatch.setattr(finder, "_list_folders", list_folders)
     monkeypatch.setattr(finder, "_weigh", weigh)
@@ -78,14 +88,14 @@ RUNNING, KILLED = 1, 2  # leases
 
 
 def table(cluster="ours", term=1, servers=SERVERS):
-    meta = TableMeta(cluster=cluster, servers=servers)
-    rows = Lineage(WriteId(term, 0, "election"), meta).rows()
-    return {key: Entry(key, value, 1, 1, 0) for key, value in rows.items()}
+    meta = SeatTableMetadata(cluster=cluster, servers=servers)
+    rows = SeatTableLineage(WriteId(term, 0, "election"), meta).to_rows()
+    return {key: KeyValue(key, value, 1, 1, 0) for key, value in rows.items()}
 
 
 def peer(lease=RUNNING, servers=SERVERS):
     value = replace(PEER, server=servers[1], servers=servers).encode()
-    return {PRESENT + "b": Entry(PRESENT + "b", value, 1, 1, lease)}
+    return {PRESENT + "b": KeyValue(PRESENT + "b", value, 1, 1, lease)}
 
 
 class _StoredFolders:
@@ -113,8 +123,8 @@ def choose(folder, monkeypatch, new, old, servers=SERVERS):
     async def list_folders():
         return [OLD]
 
-    monkeypatch.setattr(prefix, "LOOK_S", 0.001)
-    finder = PrefixFinder(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
+    monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.001)
+    finder = KeyPrefixFinder(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
     monkeypatch.setattr(finder, "_list_folders", list_folders)
     return asyncio.run(finder.find(replace(OWN, server=servers[0], servers=servers), "ours"))
 
@@ -132,7 +142,11 @@ CHOICES = {
     "another vendor's table on these machines": ({}, table("theirs"), NEW),
     "a copy of the own table on other machines": ({}, table(servers=OTHERS), NEW),
     "a folder that may not be read": (None, {}, OLD),
-    "the keys of another program": ({}, {META: Entry(META, b"?", 1, 1, 0)} | peer(), NEW),
+    "the keys of another program": (
+        {},
+        {META_KEY: KeyValue(META_KEY, b"?", 1, 1, 0)} | peer(),
+        NEW,
+    ),
 }
 
 

@@ -7,9 +7,9 @@ from contextlib import ExitStack
 import pytest
 
 from palserver.web import accept_queue as lobby_module
-from palserver.web.accept_queue import Lobby
-from palserver.web.handshakes import await_turn
-from palserver.web.scheduler import Scheduler
+from palserver.web.accept_queue import AcceptQueue
+from palserver.web.handshakes import wait_for_admission
+from palserver.web.scheduler import RequestScheduler
 from tests.support.systems import needs_linux
 
 
@@ -26,24 +26,24 @@ def admitted():
 
 @pytest.fixture
 def lobby(admitted, monkeypatch):
-    monkeypatch.setattr(lobby_module, "PLACES", 2)
-    return Lobby(lambda _, address: admitted.append(address))
+    monkeypatch.setattr(lobby_module, "HANDSHAKE_SLOTS", 2)
+    return AcceptQueue(lambda _, address: admitted.append(address))
 
 
 def test_beyond_the_places_the_newest_connection_is_next(lobby, admitted, pair):
     for address in "abcde":
-        lobby.enter(pair()[0], address)
+        lobby.add(pair()[0], address)
     assert (admitted, len(lobby)) == (["a", "b"], 3)
     for address in "abe":
-        lobby.leave(address)
+        lobby.release_slot(address)
     assert (admitted, len(lobby)) == (["a", "b", "e", "d", "c"], 0)
 
 
 def test_an_address_that_loops_keeps_no_other_out(lobby, admitted, pair):
     for address in "aaaaab":
-        lobby.enter(pair()[0], address)
+        lobby.add(pair()[0], address)
     assert admitted == ["a", "a", "b"]
-    lobby.leave("b")
+    lobby.release_slot("b")
     assert len(lobby) == 3
 
 
@@ -53,22 +53,24 @@ def test_who_has_given_up_is_closed_and_who_is_patient_is_served(
 ):
     pairs = {address: pair() for address in ("a", "b", "gone", "patient")}
     for address, (sock, _) in pairs.items():
-        lobby.enter(sock, address)
+        lobby.add(sock, address)
     pairs["gone"][1].close()
     lobby.sweep()
     assert len(lobby) == 2
-    monkeypatch.setattr(lobby_module, "GIVEN_UP_S", -1)
+    monkeypatch.setattr(lobby_module, "CLIENT_TIMEOUT_S", -1)
     lobby.sweep()
     assert (admitted, pairs["gone"][0].fileno()) == (["a", "b", "patient"], -1)
 
 
 def test_work_of_many_turns_waits_for_few_handshakes(pair, monkeypatch):
     """A call to etcd is such work. One handshake in each turn would be 50."""
-    monkeypatch.setattr("palserver.web.handshakes.LATE_S", float("inf"))
+    monkeypatch.setattr("palserver.web.handshakes.MAX_QUEUE_WAIT_S", float("inf"))
 
     async def count():
-        scheduler, sock = Scheduler(lambda: False, 0.0), pair()[0]
-        waiting = [asyncio.create_task(await_turn(scheduler, str(n), sock)) for n in range(100)]
+        scheduler, sock = RequestScheduler(lambda: False, 0.0), pair()[0]
+        waiting = [
+            asyncio.create_task(wait_for_admission(scheduler, str(n), sock)) for n in range(100)
+        ]
         for _ in range(50):
             await asyncio.sleep(0)
         begun = sum(each.done() for each in waiting)

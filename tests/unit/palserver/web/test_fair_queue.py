@@ -8,9 +8,9 @@ from statistics import median
 import pytest
 
 from palserver.model.timing import NEVER
-from palserver.web.fair_queue import QUEUE_LIMIT, SLICE_S, WAIT_LIMIT_S, Rank, Shares
+from palserver.web.fair_queue import MAX_QUEUED, MAX_WAIT_S, SLICE_S, FairQueue, Priority
 
-COSTS_S = {Rank.REPORT: 0.002, Rank.HANDSHAKE: 0.001}
+COSTS_S = {Priority.REPORT: 0.002, Priority.HANDSHAKE: 0.001}
 COST_S = 0.0002
 REFUSED_S = 0.5
 
@@ -21,7 +21,7 @@ class Server:
     def __init__(self):
         self.now, self.longest_turn_s = 0.0, 0.0
         self.waits, self.refused, self.busy_s = defaultdict(list), Counter(), Counter()
-        self.shares = Shares(self._decide)
+        self.shares = FairQueue(self._decide)
         self._arrivals, self._begun, self._numbers = [], [], count()
 
     def add(self, rank, address, connections=1, *, pause_s=0.0, cost_s=None):
@@ -39,12 +39,12 @@ class Server:
             began = self.now
             while self._arrivals and self._arrivals[0][0] <= began:
                 at, _, client = heappop(self._arrivals)
-                account = self.shares.account(*client[:2])
-                if self.shares.may_begin(account, self.now):
+                account = self.shares.get_bucket(*client[:2])
+                if self.shares.try_admit(account, self.now):
                     self._begun.append((at, client))
                 else:
                     self.shares.enqueue(account, (at, client), self.now)
-            next_at = self.shares.next_slice(self.now)
+            next_at = self.shares.run_slice(self.now)
             while self._begun:
                 self._work(*self._begun.pop(0))
             self.longest_turn_s = max(self.longest_turn_s, self.now - began)
@@ -67,55 +67,64 @@ class Server:
         self.waits[rank, address].append(self.now - at)
         self.now += cost_s
         self.busy_s[rank, address] += cost_s
-        self.shares.account(rank, address).note_cost(cost_s)
+        self.shares.get_bucket(rank, address).record_cost(cost_s)
         self._ask(self.now + pause_s, client)
 
 
-@pytest.mark.parametrize("rank", [Rank.STATUS, Rank.CHECKOUT, Rank.HANDSHAKE, Rank.REPORT])
+@pytest.mark.parametrize(
+    "rank", [Priority.STATUS, Priority.CHECKOUT, Priority.HANDSHAKE, Priority.REPORT]
+)
 @pytest.mark.parametrize("addresses", [1, 20])
 def test_loops_neither_delay_nor_fail_the_others(rank, addresses):
     """Also when one program loops on twenty machines."""
     server = Server()
     for number in range(addresses):
         server.add(rank, f"loop{number}", 200)
-    pauses_s = {Rank.RENEWAL: 0.07, Rank.CHECKOUT: 0.05, Rank.HANDSHAKE: 0.23, Rank.REPORT: 0.31}
+    pauses_s = {
+        Priority.RENEWAL: 0.07,
+        Priority.CHECKOUT: 0.05,
+        Priority.HANDSHAKE: 0.23,
+        Priority.REPORT: 0.31,
+    }
     good = [server.add(each, "good", pause_s=pause_s) for each, pause_s in pauses_s.items()]
     server.run(3).run(3)
     for each in good:
         assert len(server.waits[each]) > 2.5 / pauses_s[each[0]]
-        assert median(server.waits[each]) <= COSTS_S[Rank.REPORT]
+        assert median(server.waits[each]) <= COSTS_S[Priority.REPORT]
         assert server.refused[each] == 0
     assert sum(server.busy_s.values()) < 3 / 2
     assert server.longest_turn_s < 15 * SLICE_S
     is_refused = server.refused[rank, "loop0"] > 0
-    assert is_refused == (rank in {Rank.CHECKOUT, Rank.REPORT})
+    assert is_refused == (rank in {Priority.CHECKOUT, Priority.REPORT})
 
 
-@pytest.mark.parametrize("rank", [Rank.RENEWAL, Rank.CHECKOUT, Rank.HANDSHAKE])
+@pytest.mark.parametrize("rank", [Priority.RENEWAL, Priority.CHECKOUT, Priority.HANDSHAKE])
 def test_one_address_alone_gets_the_whole_server(rank):
     """The head node of a cluster. Renewals and reports of others do not change that."""
     server = Server()
     head = server.add(rank, "head", 1_000)
-    others = [server.add(each, "desktop", pause_s=0.5) for each in (Rank.STATUS, Rank.REPORT)]
+    others = [
+        server.add(each, "desktop", pause_s=0.5) for each in (Priority.STATUS, Priority.REPORT)
+    ]
     server.run(5)
-    assert not server.refused or rank is Rank.RENEWAL
+    assert not server.refused or rank is Priority.RENEWAL
     assert server.busy_s[head] > 0.95 * 5
-    assert all(server.waits[each] for each in others) or rank is Rank.RENEWAL
+    assert all(server.waits[each] for each in others) or rank is Priority.RENEWAL
 
 
 def test_a_burst_from_one_address_is_not_refused():
     """A terminal server at nine o'clock, while another desktop checks out."""
     server = Server()
-    server.add(Rank.CHECKOUT, "desktop", pause_s=0.05)
-    burst = server.add(Rank.CHECKOUT, "terminal server", 1_500, pause_s=60)
+    server.add(Priority.CHECKOUT, "desktop", pause_s=0.05)
+    burst = server.add(Priority.CHECKOUT, "terminal server", 1_500, pause_s=60)
     assert len(server.run(1).waits[burst]) == 1_500
 
 
 def test_the_limit_ends_with_the_pressure():
     """Here the other client leaves."""
     server = Server()
-    loop = server.add(Rank.CHECKOUT, "loop", 200)
-    server.run(3).add(Rank.CHECKOUT, "good", pause_s=60)
+    loop = server.add(Priority.CHECKOUT, "loop", 200)
+    server.run(3).add(Priority.CHECKOUT, "good", pause_s=60)
     assert server.run(2).refused[loop]
     server.run(1).run(1)
     assert (server.refused[loop], round(server.busy_s[loop], 1)) == (0, 1.0)
@@ -124,10 +133,10 @@ def test_the_limit_ends_with_the_pressure():
 def test_a_late_exchange_with_etcd_holds_back_a_loop_that_is_alone():
     """Then the event loop is idle most of the time. Renewals go on at full speed."""
     server = Server()
-    loop = server.add(Rank.REPORT, "loop", 16)
+    loop = server.add(Priority.REPORT, "loop", 16)
     assert server.run(3).busy_s[loop] > 2.9
-    renewals = server.add(Rank.RENEWAL, "", 1_000, pause_s=60)
-    server.shares.hold_back(server.now)
+    renewals = server.add(Priority.RENEWAL, "", 1_000, pause_s=60)
+    server.shares.throttle_all(server.now)
     assert server.run(2).busy_s[loop] < 0.6
     assert max(server.waits[renewals]) < 1.1 * 1_000 * COST_S
 
@@ -135,9 +144,9 @@ def test_a_late_exchange_with_etcd_holds_back_a_loop_that_is_alone():
 def test_shares_are_equal_in_time_whatever_the_connections_and_requests():
     """One has many connections and large pages."""
     server = Server()
-    greedy = server.add(Rank.REPORT, "greedy", QUEUE_LIMIT, cost_s=0.005)
-    modest = server.add(Rank.REPORT, "modest", 4, cost_s=0.001)
-    server.add(Rank.CHECKOUT, "good", pause_s=0.05)
+    greedy = server.add(Priority.REPORT, "greedy", MAX_QUEUED, cost_s=0.005)
+    modest = server.add(Priority.REPORT, "modest", 4, cost_s=0.001)
+    server.add(Priority.CHECKOUT, "good", pause_s=0.05)
     server.run(3).run(5)
     assert server.busy_s[greedy] == pytest.approx(server.busy_s[modest], rel=0.2)
 
@@ -145,8 +154,8 @@ def test_shares_are_equal_in_time_whatever_the_connections_and_requests():
 def test_a_loop_on_reports_yields_to_the_checkouts_of_its_own_address():
     """Behind a NAT, or on a terminal server."""
     server = Server()
-    loop = server.add(Rank.REPORT, "nat", 200)
-    good = server.add(Rank.CHECKOUT, "nat", pause_s=0.05)
+    loop = server.add(Priority.REPORT, "nat", 200)
+    good = server.add(Priority.CHECKOUT, "nat", pause_s=0.05)
     server.run(3).run(3)
     assert median(server.waits[good]) <= SLICE_S
     assert set(server.refused) == {loop}
@@ -154,44 +163,52 @@ def test_a_loop_on_reports_yields_to_the_checkouts_of_its_own_address():
 
 def test_renewals_come_first_then_checkouts_then_reports():
     """All arrive at once, in the opposite order."""
-    shares, order = Shares(lambda ticket, _: order.append(ticket)), []
-    for rank in reversed(Rank):
+    shares, order = FairQueue(lambda ticket, _: order.append(ticket)), []
+    for rank in reversed(Priority):
         for number in range(50):
-            shares.enqueue(shares.account(rank, f"pc{number}"), rank, 0.0)
+            shares.enqueue(shares.get_bucket(rank, f"pc{number}"), rank, 0.0)
     for _ in range(300):
-        shares.next_slice(0.0)
-    assert order == sorted([*Rank] * 50)
+        shares.run_slice(0.0)
+    assert order == sorted([*Priority] * 50)
 
 
 def test_in_a_true_overload_no_renewal_is_refused_and_handshakes_still_move():
     """More desktops ask than the server can answer in the time that a request may wait."""
     server = Server()
-    renewals = server.add(Rank.RENEWAL, "", 15_000, pause_s=40)
-    checkouts = server.add(Rank.CHECKOUT, "head", 100, pause_s=40)
-    handshake = server.add(Rank.HANDSHAKE, "late", pause_s=40)
+    renewals = server.add(Priority.RENEWAL, "", 15_000, pause_s=40)
+    checkouts = server.add(Priority.CHECKOUT, "head", 100, pause_s=40)
+    handshake = server.add(Priority.HANDSHAKE, "late", pause_s=40)
     server.run(5)
     assert (len(server.waits[renewals]), server.refused[renewals]) == (15_000, 0)
     assert server.refused[checkouts] >= 100
-    assert server.waits[handshake][0] < WAIT_LIMIT_S + 0.1
+    assert server.waits[handshake][0] < MAX_WAIT_S + 0.1
 
 
 def test_idle_accounts_are_forgotten_and_debts_are_not():
     """Otherwise each address would cost memory for ever, or a loop would begin anew."""
     server = Server()
-    loop, once = server.add(Rank.REPORT, "loop", 8), server.add(Rank.REPORT, "once", pause_s=60)
-    before = {each: server.shares.account(*each) for each in (loop, once)}
-    server.run(3).shares.forget_idle(server.now)
-    assert [server.shares.account(*each) is before[each] for each in (loop, once)] == [True, False]
+    loop, once = (
+        server.add(Priority.REPORT, "loop", 8),
+        server.add(Priority.REPORT, "once", pause_s=60),
+    )
+    before = {each: server.shares.get_bucket(*each) for each in (loop, once)}
+    server.run(3).shares.prune_idle_buckets(server.now)
+    assert [server.shares.get_bucket(*each) is before[each] for each in (loop, once)] == [
+        True,
+        False,
+    ]
 
 
 def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
     def begun(storing_s, *, has_rival):
-        shares, count = Shares(lambda *_: None, storing_s), 0
+        shares, count = FairQueue(lambda *_: None, storing_s), 0
         if has_rival:
-            shares.may_begin(shares.account(Rank.CHECKOUT, "good"), 0.0)
-        while count < 10_000 and shares.may_begin(shares.account(Rank.CHECKOUT, "loop"), 0.0):
+            shares.try_admit(shares.get_bucket(Priority.CHECKOUT, "good"), 0.0)
+        while count < 10_000 and shares.try_admit(
+            shares.get_bucket(Priority.CHECKOUT, "loop"), 0.0
+        ):
             count += 1
-            shares.next_slice(0.0)
+            shares.run_slice(0.0)
         return count
 
     assert begun(0.001, has_rival=True) < begun(0.0, has_rival=True) / 5
@@ -202,6 +219,6 @@ def test_what_the_store_spends_on_a_checkout_counts_towards_the_share():
 def test_a_loop_on_a_long_page_keeps_to_its_share(cost_s):
     """The console of a license with thousands of features, on a slow machine."""
     server = Server()
-    loop = server.add(Rank.REPORT, "loop", 4, cost_s=cost_s)
-    server.add(Rank.CHECKOUT, "good", pause_s=0.05)
+    loop = server.add(Priority.REPORT, "loop", 4, cost_s=cost_s)
+    server.add(Priority.CHECKOUT, "good", pause_s=0.05)
     assert 0.1 * 30 < server.run(20).run(30).busy_s[loop] < 0.3 * 30

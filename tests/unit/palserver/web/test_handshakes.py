@@ -28,7 +28,7 @@ def is_begun(monkeypatch, waited_s, gives_up_after_s):
     )
     with ours, theirs:
         try:
-            asyncio.run(handshakes.await_turn(scheduler, "192.0.2.7", ours))
+            asyncio.run(handshakes.wait_for_admission(scheduler, "192.0.2.7", ours))
         except ConnectionError:
             return False
     return True

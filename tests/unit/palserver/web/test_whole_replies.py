@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from palserver.web.connections import WholeReplies
+from palserver.web.connections import BufferedTransport
 
 
 def test_a_reply_is_dropped_if_the_opening_of_its_connection_was_cancelled():
@@ -14,7 +14,7 @@ def test_a_reply_is_dropped_if_the_opening_of_its_connection_was_cancelled():
 
     class Protocol(asyncio.Protocol):
         def connection_made(self, transport):
-            made.append(WholeReplies(transport))
+            made.append(BufferedTransport(transport))
             opening.cancel()
 
     async def open_and_reply(own):

@@ -20,7 +20,7 @@ def read(
 ) -> ClientCall:
     """Decode a request. A body that is not bytes is encoded as JSON."""
     content = body if isinstance(body, bytes) else json.dumps(body).encode()
-    return codec.read_call(method=method, path=path, headers=headers, body=content)
+    return codec.decode_request(method=method, path=path, headers=headers, body=content)
 
 
 def refusal(
@@ -251,7 +251,7 @@ def test_a_wrong_method_gets_the_allowed_ones() -> None:
 
 def test_a_refusal_is_a_problem_with_all_its_members() -> None:
     """RFC 9457, and the protocol's `code`."""
-    body = codec.too_large(65_536).body()
+    body = codec.body_too_large_error(65_536).body()
     assert body == {
         "type": "urn:palclient:problem:too-large",
         "title": "The request is too large",

@@ -5,14 +5,14 @@ import sys
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from palserver.wire.guard import signing_with
+from palserver.wire.guard import make_sign_function
 
 
 @pytest.mark.parametrize("content", [b"", b"an answer", bytes(range(256)) * 1_000], ids=len)
 def test_both_libraries_make_the_same_signature(content, monkeypatch):
     pytest.importorskip("nacl")
     key = Ed25519PrivateKey.generate()
-    fast = signing_with(key)
+    fast = make_sign_function(key)
     monkeypatch.setitem(sys.modules, "nacl.bindings", None)
-    assert fast != signing_with(key) == key.sign
+    assert fast != make_sign_function(key) == key.sign
     assert fast(content) == key.sign(content)

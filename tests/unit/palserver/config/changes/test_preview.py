@@ -7,8 +7,8 @@ import pytest
 from palclient import ConfigError, FeatureLine, LicenseFile, ServerLine
 from palclient.licenses.file.signing import new_key
 from palserver.cli import main
-from palserver.config.changes.comparison import compare
-from palserver.config.changes.license_diff import compare_terms, list_terms
+from palserver.config.changes.comparison import compare_configs
+from palserver.config.changes.license_diff import describe_line_changes, group_line_fields
 from tests.support.licenses import signed
 from tests.support.virtual.site import Site
 
@@ -93,10 +93,10 @@ def test_machines_that_move_up_in_a_triad_are_not_said_to_change(site):
 
     def served(*numbers):
         lines = [ServerLine(host=f"lic{n}", hostid=f"ID{n}", key=f"{n}") for n in numbers]
-        terms = list_terms(LicenseFile(servers=tuple(lines)))
-        return replace(site.admin.disk.served, servers=str(numbers), terms=terms)
+        terms = group_line_fields(LicenseFile(servers=tuple(lines)))
+        return replace(site.admin.file_monitor.served, servers=str(numbers), terms=terms)
 
-    assert compare(served(1, 2, 3), served(2, 3, 4), [], site.wall_s()).changes[1:] == [
+    assert compare_configs(served(1, 2, 3), served(2, 3, 4), [], site.wall_s()).changes[1:] == [
         "SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."
     ]
 
@@ -108,10 +108,12 @@ def test_a_member_that_a_later_version_adds_to_a_line_is_compared():
 
     same = {"kind": "FEATURE", "name": "F", "vendor": "v", "version": "1", "expiry": None}
     old, new = (
-        list_terms(LicenseFile(features=(LaterLine(**same, count=1, region=region),)))
+        group_line_fields(LicenseFile(features=(LaterLine(**same, count=1, region=region),)))
         for region in ("EU", "US")
     )
-    assert list(compare_terms("F", old, new, ())) == ["F: the new line has region US, not EU."]
+    assert list(describe_line_changes("F", old, new, ())) == [
+        "F: the new line has region US, not EU."
+    ]
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ import trustme
 from palclient import ConfigError
 from palserver import cli
 from palserver.cli import check
-from palserver.config.changes.comparison import Served
-from palserver.config.changes.config_history import ServedMemory
-from palserver.config.changes.impact import Use, judge_change
-from palserver.config.files.loader import read_files
-from palserver.config.split_brain.startup_gate import Others
+from palserver.config.changes.comparison import ConfigSummary
+from palserver.config.changes.config_history import ConfigHistory
+from palserver.config.changes.impact import ClientUsage, assess_change
+from palserver.config.files.loader import load_files
+from palserver.config.split_brain.startup_gate import PreviousServerGroups
 from tests.support.virtual.configured_site import (
     _nobody_answers,  # noqa: F401 - a fixture
 )
@@ -178,7 +178,7 @@ def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
     assert "is a new name" not in " ".join(site.warnings("files"))
     edit(site, "27001", "27000")
     restart(site)
-    assert (site.warnings("files"), site.admin.former.memory.former) == ([], {})
+    assert (site.warnings("files"), site.admin.previous_servers.memory.former) == ([], {})
 
 
 @pytest.mark.usefixtures("_nobody_answers")
@@ -210,16 +210,16 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     site.start()
     site.wait(alone_s)
     restart(site)
-    single = site.admin.disk.served
+    single = site.admin.file_monitor.served
     triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
-    judged = site.run(site.admin._judge(site.admin.disk.plan, triad))
+    judged = site.run(site.admin._assess_reread(site.admin.file_monitor.plan, triad))
     assert any("is a new name" in each for each in judged.warnings) is is_new
     site.stop()
-    memory = ServedMemory(site.settings.state_dir)
+    memory = ConfigHistory(site.settings.state_dir)
     start = memory.last._replace(until_s=site.wall_s())
     assert bool(memory.alerts(start, triad, site.settings, site.wall_s())) is is_new
-    memory.note(start, triad, Use(), site.wall_s())
-    memory = ServedMemory(site.settings.state_dir)
+    memory.record(start, triad, ClientUsage(), site.wall_s())
+    memory = ConfigHistory(site.settings.state_dir)
     assert bool(memory.alerts(None, triad, site.settings, site.wall_s())) is is_new
 
 
@@ -231,13 +231,13 @@ def test_check_knows_those_names_while_the_server_is_stopped(site, monkeypatch, 
     monkeypatch.setattr("palserver.clock.wall_s", site.wall_s)
     edit(site, "SERVER 127", f"SERVER {first} 0200DEADBEE1 1\nSERVER 127")
     edit(site, "VENDOR", "SERVER c 0200DEADBEE3 1\nVENDOR")
-    judged, standing = check._judge_start(read_files(site.settings), site.settings)
+    judged, standing = check._assess_startup(load_files(site.settings), site.settings)
     assert (len(judged.warnings), len(standing)) == (is_new, is_new)
 
 
 def test_nor_to_a_member_that_has_only_held_back(site):
     pretend_it_has_served_in(site, servers := "1@a,27000@127.0.0.1,1@c")
-    memory = ServedMemory(site.settings.state_dir)
+    memory = ConfigHistory(site.settings.state_dir)
     assert memory.recent_triad(site.wall_s() + 400 * DAY_S) == servers
 
 
@@ -252,17 +252,19 @@ def test_nor_to_a_member_that_has_only_held_back(site):
     ],
 )
 def test_the_place_of_the_tertiary_is_advised_only_where_it_helps(site, old, new, helps):
-    served = Served.of(read_files(site.settings))
+    served = ConfigSummary.from_files(load_files(site.settings))
     before, after = (replace(served, servers=each) for each in (old, new))
-    warning = judge_change(before, after, Use(), Others(), 0.0).warnings[0]
+    warning = assess_change(before, after, ClientUsage(), PreviousServerGroups(), 0.0).warnings[0]
     assert ("redirect --to" in warning, "make that machine the ter" in warning) == (True, helps)
 
 
 def test_the_name_of_a_replaced_machine_is_new_again(site):
-    served = Served.of(read_files(site.settings))
+    served = ConfigSummary.from_files(load_files(site.settings))
     old, new = (replace(served, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
-    use = Use(recent_triad=new.servers)
-    assert "1@a is a new name" in judge_change(old, new, use, Others(), 0.0).warnings[0]
+    use = ClientUsage(recent_triad=new.servers)
+    assert (
+        "1@a is a new name" in assess_change(old, new, use, PreviousServerGroups(), 0.0).warnings[0]
+    )
 
 
 @pytest.mark.parametrize(
@@ -279,9 +281,9 @@ def test_the_name_of_a_replaced_machine_is_new_again(site):
     ],
 )
 def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, after, role):
-    served = Served.of(read_files(site.settings))
+    served = ConfigSummary.from_files(load_files(site.settings))
     old, new = (replace(served, servers=each) for each in (before, after))
-    judged = judge_change(old, new, Use(), Others(), site.wall_s())
+    judged = assess_change(old, new, ClientUsage(), PreviousServerGroups(), site.wall_s())
     assert (judged.problems, len(judged.warnings)) == ([], bool(role))
     for warning in judged.warnings:
         assert f"is the {role}" in warning
@@ -301,12 +303,12 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
 def test_a_start_that_locks_clients_out_by_tls_warns(site, before, after, has_plain_clients, words):
     pem = site.license.with_name("tls.pem")
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
-    site.true_s = read_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
+    site.true_s = load_files(replace(site.settings, tls_cert=pem)).certificate_until_s - 99 * DAY_S
     for mode in before, after:
         site.stop()
         cert = None if mode == "plain" else pem
         site.settings = replace(site.settings, tls_cert=cert, allow_plain=mode == "both")
         site.start()
         if has_plain_clients:
-            site.node.plain_clients.add("connection", "192.0.2.7")
+            site.node.plaintext_clients.add("connection", "192.0.2.7")
     assert [words in each for each in site.warnings("files")] == [True] * bool(words)

@@ -8,7 +8,7 @@ import pytest
 from palclient import cli, read_license_file
 from palclient.licenses.file.signing import new_key, write_key
 from palclient.transport.signed import read_signed_license
-from palserver.config.files.client_license import write_client_text
+from palserver.config.files.client_license import format_client_license
 from tests.support.licenses import signed
 from tests.support.virtual.site import DAY_S, Site
 
@@ -47,7 +47,7 @@ class Customer(Site):
 
     def remarks(self):
         """Return what the log says of the files."""
-        return " ".join(self.node.files.remarks)
+        return " ".join(self.node.files.lint_messages)
 
 
 @pytest.fixture
@@ -249,7 +249,7 @@ def test_clients_get_only_what_they_check():
         'PACKAGE G acme COMPONENTS="A:2.0:3 B"',
     )
     text = f"Dear secret,\n\n{text.rstrip()} # secret\n"
-    sent = write_client_text(read_license_file(text.encode()), date(2030, 1, 1))
+    sent = format_client_license(read_license_file(text.encode()), date(2030, 1, 1))
     assert "secret" not in sent
     assert read_license_file(sent.encode()).problems == ()
     seen = read_signed_license(sent, [PUBLISHER.public])

@@ -18,7 +18,7 @@ def test_lines_may_move_but_not_multiply():
     def hold(lock, own, ports):
         lines = "".join(f"SERVER a ANY {port}\n" for port in ports)
         read = read_license_file((lines + feature).encode())
-        lock.hold(read, read.servers[ports.index(own)])
+        lock.acquire(read, read.servers[ports.index(own)])
 
     with ExitStack() as stack:
         one, two, three, four = (stack.enter_context(closing(LicenseLock())) for _ in range(4))
@@ -39,7 +39,7 @@ def test_another_publishers_key_makes_no_second_license():
         for _ in range(2)
     )
     with closing(LicenseLock()) as one, closing(LicenseLock()) as two:
-        one.hold(old, old.servers[0])
+        one.acquire(old, old.servers[0])
         with pytest.raises(ConfigError, match="already serves"):
-            two.hold(new, new.servers[0])
-        one.hold(new, new.servers[0])
+            two.acquire(new, new.servers[0])
+        one.acquire(new, new.servers[0])

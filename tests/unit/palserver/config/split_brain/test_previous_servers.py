@@ -11,54 +11,56 @@ import pytest
 
 from palclient import ServerLine
 from palserver import cli
-from palserver.config.changes.comparison import Served
-from palserver.config.changes.config_history import ServedMemory
-from palserver.config.changes.impact import Use
-from palserver.config.files.loader import read_files
+from palserver.config.changes.comparison import ConfigSummary
+from palserver.config.changes.config_history import ConfigHistory
+from palserver.config.changes.impact import ClientUsage
+from palserver.config.files.loader import load_files
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.server_history import (
-    FORGET_S,
-    Line,
-    ServerMemory,
-    read_memory,
-    write_memory,
+    RETENTION_S,
+    ServerHistory,
+    ServerIdentity,
+    read_server_history,
+    write_server_history,
 )
 from palserver.config.split_brain.startup_gate import (
-    ELECTION_S,
-    LATE_NETWORK_S,
-    LINGER_S,
-    Hold,
-    Status,
-    sort_answers,
+    ELECTION_GRACE_S,
+    NETWORK_STARTUP_GRACE_S,
+    RESTART_GRACE_S,
+    ServerStatus,
+    StartupGate,
+    classify_previous_servers,
 )
 from palserver.model.requests import Status as StatusRequest
 from palserver.node.monitors.previous_servers import FORCE_IGNORED
 from palserver.node.monitors.state_inspection import recall_servers
-from palserver.store.seat_file import SeatFile
-from palserver.triad.election.missing_servers import AbsentServers
-from palserver.triad.election.split_brain import is_unrelated
-from palserver.triad.replication.lineage import Lineage, TableMeta, WriteId
-from palserver.triad.replication.local_copy import LocalCopy
+from palserver.store.seat_file import SeatDatabase
+from palserver.triad.election.missing_servers import MissingServerProber
+from palserver.triad.election.split_brain import is_unrelated_server
+from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetadata, WriteId
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from tests.support.virtual.site import DAY_S, Site
 
 OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C
-MEMORY = ServerMemory(
+MEMORY = ServerHistory(
     own_addresses=[OWN], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
-).awaiting(TRIAD)
+).with_awaited(TRIAD)
 TWICE = "can be granted twice"
 
 
 def status(node, triad=TRIAD, master="", **more):
     usual = {"address": node, "cluster": "ours", "term": 7, "features": {"F"}}
-    return Status(node=node, triad=triad, master=master, **usual | {"quorum": bool(master)} | more)
+    return ServerStatus(
+        node=node, triad=triad, master=master, **usual | {"quorum": bool(master)} | more
+    )
 
 
 SINGLE = status(OWN, [OWN], cluster="new")
 
 
 def meaning(*answers, own=SINGLE, memory=MEMORY):
-    others = sort_answers(own, memory, answers)
+    others = classify_previous_servers(own, memory, answers)
     return next((name for name, found in others._asdict().items() if answers[0] in found), "")
 
 
@@ -113,23 +115,23 @@ def test_of_two_that_give_way_to_each_other_one_goes_first():
 
 
 def test_servers_without_a_master_are_awaited_only_for_a_failover():
-    hold = Hold(MEMORY, 0.0)
+    hold = StartupGate(MEMORY, 0.0)
 
     def waits(now, *answers):
         hold.update(SINGLE, MEMORY, answers, now)
-        return bool(hold.waits_for)
+        return bool(hold.blocked_by)
 
-    electing, limit_s = status(B, quorum=True, failover_s=7), 7 + ELECTION_S
+    electing, limit_s = status(B, quorum=True, failover_s=7), 7 + ELECTION_GRACE_S
     assert [waits(now, electing) for now in (0, limit_s - 1, limit_s)] == [True, True, False]
     assert waits(100, status(B, master=B))
-    assert waits(100 + LINGER_S - 1)
-    assert waits(100 + LINGER_S, electing)
-    assert not waits(101 + LINGER_S)
-    assert not waits(102 + LINGER_S, electing)
+    assert waits(100 + RESTART_GRACE_S - 1)
+    assert waits(100 + RESTART_GRACE_S, electing)
+    assert not waits(101 + RESTART_GRACE_S)
+    assert not waits(102 + RESTART_GRACE_S, electing)
 
 
 def lines(*names, machine="{}"):
-    return [Line(name, machine.format(name)) for name in names]
+    return [ServerIdentity(name, machine.format(name)) for name in names]
 
 
 @pytest.mark.parametrize(
@@ -139,7 +141,7 @@ def lines(*names, machine="{}"):
         ([lines(*TRIAD), lines(OWN), lines(OWN)], {B, C}),
         ([lines(*TRIAD), lines(OWN), lines(*TRIAD)], set()),
         ([lines(*TRIAD), lines(OWN, C, D)], {B}),
-        ([lines(*TRIAD), [*lines(OWN, B), Line(D, C)]], set()),
+        ([lines(*TRIAD), [*lines(OWN, B), ServerIdentity(D, C)]], set()),
         ([lines(*TRIAD, machine="one"), lines(OWN, B, D, machine="one")], {C}),
         ([lines(OWN), lines(*TRIAD)], set()),
         ([lines(OWN), lines(D)], {OWN}),
@@ -148,17 +150,17 @@ def lines(*names, machine="{}"):
     ],
 )
 def test_which_servers_are_former_ones(licenses, former):
-    memory = ServerMemory()
+    memory = ServerHistory()
     for each in licenses:
-        memory = memory.with_lines(each, 0.0)
+        memory = memory.with_current_servers(each, 0.0)
     assert memory.former.keys() == former
 
 
 def test_one_that_is_not_seen_for_long_is_forgotten():
-    memory = ServerMemory(former={B: 0.0, C: 0.0})
-    assert memory.after_asking([B], DAY_S) == memory
-    assert memory.after_asking([], FORGET_S - 1) == memory
-    assert memory.after_asking([B], FORGET_S).former == {B: FORGET_S}
+    memory = ServerHistory(former={B: 0.0, C: 0.0})
+    assert memory.with_last_seen([B], DAY_S) == memory
+    assert memory.with_last_seen([], RETENTION_S - 1) == memory
+    assert memory.with_last_seen([B], RETENTION_S).former == {B: RETENTION_S}
 
 
 class Partners:
@@ -174,8 +176,8 @@ class Partners:
     def answer(self, *answers):
         """Change the answers, and let the server hear them."""
         self.answers = answers
-        self.site.wait(LINGER_S)
-        self.site.run(self.site.admin.former.look())
+        self.site.wait(RESTART_GRACE_S)
+        self.site.run(self.site.admin.previous_servers.look())
         self.site.wait(0.25)
 
 
@@ -188,16 +190,16 @@ def site(tmp_path):
 
 
 def write_table(site, **facts):
-    with closing(LocalCopy(site.settings.state_dir)) as copy:
-        meta = TableMeta(cluster="ours", **facts)
-        copy.replace(Lineage(WriteId(3, 0, "election"), meta).rows())
+    with closing(LocalSeatTableCopy(site.settings.state_dir)) as copy:
+        meta = SeatTableMetadata(cluster="ours", **facts)
+        copy.replace(SeatTableLineage(WriteId(3, 0, "election"), meta).to_rows())
 
 
 @pytest.fixture
 def partners(site, monkeypatch):
     made = Partners(site)
     made.answers = [status(B, master=B), status(C, master=B)]
-    monkeypatch.setattr(status_probe, "ask_servers", made.ask)
+    monkeypatch.setattr(status_probe, "probe_servers", made.ask)
     return made
 
 
@@ -207,19 +209,22 @@ def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minu
         assert (site.start().take("a"), site.health()) == ("no-quorum", "no_quorum")
         assert f"The triad of {B}, {C} still serves" in site.body["detail"]
         (warning,) = site.warnings("triad")
-        assert (site.node.about()["term"], site.body["quorum"]) == (0, False)
+        assert (site.node.common_response_fields()["term"], site.body["quorum"]) == (0, False)
         assert (site.body["gives_way_to"], warning in site.logged()) == ([B, C], True)
     assert not (site.settings.state_dir / "seats.db").exists()
 
     partners.answer(status(C))
     assert site.take("a") == 201
-    assert (site.node.about()["cluster"], site.node.about()["term"] > 7) == ("ours", True)
+    assert (
+        site.node.common_response_fields()["cluster"],
+        site.node.common_response_fields()["term"] > 7,
+    ) == ("ours", True)
     assert f"{C} has had the same seats" in site.warnings("triad")[0]
     partners.answer(status(B, master=B, term=5000))
     assert site.take("b") == "no-quorum"
     partners.answer()
     assert (site.renew("a"), site.warnings("triad")) == (["a"], [])
-    assert site.node.about()["term"] > 5000
+    assert site.node.common_response_fields()["term"] > 5000
 
 
 @pytest.mark.parametrize("can_write", [True, False])
@@ -227,13 +232,13 @@ def test_after_holding_back_it_never_repeats_its_term(site, partners, monkeypatc
     """Also if the term of the others is lower. Its stored seats would count as not yet stored."""
     partners.answers = []
     assert site.start().take("a") == 201
-    term = site.node.about()["term"]
+    term = site.node.common_response_fields()["term"]
     partners.answer(status(B, master=B, term=1))
     if not can_write:
-        monkeypatch.setattr(SeatFile, "begin_term", Mock(side_effect=sqlite3.OperationalError))
+        monkeypatch.setattr(SeatDatabase, "begin_term", Mock(side_effect=sqlite3.OperationalError))
     partners.answer()
     expected = ("master", term + 1) if can_write else ("read_only", term)
-    assert (site.health(), site.node.about()["term"]) == expected
+    assert (site.health(), site.node.common_response_fields()["term"]) == expected
     assert site.renew("a") == ["a"]
 
 
@@ -243,14 +248,14 @@ def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partn
     assert site.start().take("a") == 201
     for term, expected in (2, 4), (50, 51), (51, 51):
         partners.answer(status(B, quorum=True, term=term, gives_way_to=[OWN]))
-        assert (site.renew("a"), site.node.about()["term"]) == (["a"], expected)
+        assert (site.renew("a"), site.node.common_response_fields()["term"]) == (["a"], expected)
 
 
 def test_it_never_shares_its_term_with_a_former_master(site, partners):
     partners.answers = []
-    term = site.start().node.about()["term"]
+    term = site.start().node.common_response_fields()["term"]
     partners.answer(status(B, [B], master=B, term=term))
-    assert (site.take("a"), site.node.about()["term"] > term) == (201, True)
+    assert (site.take("a"), site.node.common_response_fields()["term"] > term) == (201, True)
 
 
 def test_files_with_which_it_only_held_back_do_not_count_as_served(site, partners):
@@ -284,7 +289,10 @@ REPLY |= {"state": "master", "master": "primary", "incarnation": 1, "failover_s"
 )
 def test_an_unrelated_server_differs_in_cluster_and_machine(hostid, cluster, members, expected):
     line = ServerLine(host="b", hostid=hostid, port=1, key="a" * 64)
-    assert is_unrelated(status_probe.read_status(B, REPLY | members), line, cluster) is expected
+    assert (
+        is_unrelated_server(status_probe.parse_status(B, REPLY | members), line, cluster)
+        is expected
+    )
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -292,18 +300,21 @@ def test_a_triad_warns_only_of_a_single_server_that_serves(quorum):
     async def answer(*_):
         return "", REPLY | {"quorum": quorum}
 
-    absent = AbsentServers()
-    absent.lines, absent._status = {"old": ServerLine(host="b", hostid="ANY", port=1)}, answer
+    absent = MissingServerProber()
+    absent.server_lines, absent._fetch_status = (
+        {"old": ServerLine(host="b", hostid="ANY", port=1)},
+        answer,
+    )
     absent._has_same_features = AsyncMock(return_value=True)
-    asyncio.run(absent.ask(["old"]))
-    assert bool(absent.singles) == quorum
+    asyncio.run(absent.probe(["old"]))
+    assert bool(absent.serving_standalone) == quorum
 
 
 @pytest.mark.parametrize(
     "answer, after_s, restarts, stops",
     [
         (status(B, master=B), 0, False, True),
-        (status(B, master=B), LATE_NETWORK_S, False, False),
+        (status(B, master=B), NETWORK_STARTUP_GRACE_S, False, False),
         (status(B, master=B), 0, True, False),
         (status(C, master=B), 0, False, False),
         (status(B, [B], master=B), 0, False, False),
@@ -321,7 +332,7 @@ def test_only_the_master_of_its_triad_stops_it_and_only_in_its_first_minute(
         site.start()
     for name in "bc":
         partners.answer(answer)
-        site.wait(LATE_NETWORK_S)
+        site.wait(NETWORK_STARTUP_GRACE_S)
         partners.answer(answer)
         assert site.take(name) == ("no-quorum" if stops else 201)
         [warning] = site.warnings("triad")
@@ -343,18 +354,18 @@ def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partn
     serve_and_stop(site, partners)
     check = ["check", "--license", str(site.license), "--state-dir", str(site.settings.state_dir)]
     assert (cli.main(check), TWICE in capsys.readouterr().err) == (0, True)
-    assert site.start().run(site.admin.check([], read_files))["hold"] == ""
+    assert site.start().run(site.admin.check([], load_files))["hold"] == ""
     assert TWICE in " ".join(site.run(site.admin.reread())["warnings"])
     assert site.run(site.admin.reread(force=True))["warnings"] == []
     site.stop()
     assert site.start().warnings("triad") == []
     partners.answer(status(B, master=B, term=5000))
-    assert site.node.about()["term"] > 5000
+    assert site.node.common_response_fields()["term"] > 5000
 
 
 def test_a_dismissal_ends_when_that_server_becomes_a_former_one_again():
-    memory = ServerMemory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
-    memory = memory.with_lines(lines(*TRIAD), 1.0).with_lines(lines(OWN), 2.0)
+    memory = ServerHistory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
+    memory = memory.with_current_servers(lines(*TRIAD), 1.0).with_current_servers(lines(OWN), 2.0)
     assert (memory.awaited, memory.dismissed) == ({B, C}, set())
 
 
@@ -383,7 +394,7 @@ def test_it_waits_again_after_rejoining_the_triad_under_0_5_0(site, partners):
 
 def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
     serve_and_stop(site, partners)
-    write_memory(site.settings.state_dir, ServerMemory(lines=lines(*TRIAD, machine="")))
+    write_server_history(site.settings.state_dir, ServerHistory(lines=lines(*TRIAD, machine="")))
     assert site.start().take("a") == 201
 
 
@@ -394,9 +405,9 @@ def test_check_exits_with_2_while_they_serve(site, partners, capsys):
     site.start()
     assert "still serves" in site.run(site.admin.reread())["warnings"][0]
     answers, partners.answers = partners.answers, []
-    assert site.run(site.admin.check([], read_files))["hold"] == ""
+    assert site.run(site.admin.check([], load_files))["hold"] == ""
     partners.answers = answers
-    assert "still serves" in site.run(site.admin.check([], read_files))["hold"]
+    assert "still serves" in site.run(site.admin.check([], load_files))["hold"]
     site.stop()
     partners.answers = []
     assert cli.main(check) == 0
@@ -422,20 +433,22 @@ def test_a_stopped_member_of_a_triad_would_wait_for_a_lone_server(
     """A new machine is not held: it is checked while the old single server still runs."""
     others = "SERVER b 0200DEADBEE2 27000\nSERVER c 0200DEADBEE3 27000\nVENDOR"
     site.license.write_text(site.license.read_text().replace("VENDOR", others))
-    files = read_files(replace(site.settings, etcd="http://127.0.0.1:2379", node="primary"))
+    files = load_files(replace(site.settings, etcd="http://127.0.0.1:2379", node="primary"))
     if has_served:
-        ServedMemory(site.settings.state_dir).note(None, Served.of(files), Use(), site.wall_s())
+        ConfigHistory(site.settings.state_dir).record(
+            None, ConfigSummary.from_files(files), ClientUsage(), site.wall_s()
+        )
     partners.answers = answers
-    judged, _ = cli.check._judge_start(files, site.settings)
-    assert judged.hold.startswith(f"{B} runs as a single server") is waits
+    judged, _ = cli.check._assess_startup(files, site.settings)
+    assert judged.blocked_reason.startswith(f"{B} runs as a single server") is waits
 
 
 @pytest.mark.parametrize("triad, code", [(TRIAD, 2), ([B], 0)])
 def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeypatch, triad, code):
     """A single server that answers there is the running one, under its earlier name."""
-    files = read_files(site.settings)
+    files = load_files(site.settings)
     results = {
-        "served": {"served": asdict(Served.of(files)), "held": [], "key": None},
+        "served": {"served": asdict(ConfigSummary.from_files(files)), "held": [], "key": None},
         "check": {"license": "", "options": "", "summary": [], "problems": [], "warnings": []},
     }
     monkeypatch.setattr(cli.check, "send_command", lambda _, command, **__: results[command])
@@ -459,12 +472,12 @@ def test_force_cannot_overrule_a_triad_that_names_this_server(site, partners, tr
 
 def test_an_address_that_leads_to_this_server_is_forgotten(site, partners):
     site.start().ask(StatusRequest())
-    partners.answer(status_probe.read_status(B, site.node.about() | site.body))
-    assert read_memory(site.settings.state_dir).former.keys() == {C}
+    partners.answer(status_probe.parse_status(B, site.node.common_response_fields() | site.body))
+    assert read_server_history(site.settings.state_dir).former.keys() == {C}
 
 
 def recalled(site):
-    return recall_servers(site.settings.state_dir, read_files(site.settings), site.wall_s())
+    return recall_servers(site.settings.state_dir, load_files(site.settings), site.wall_s())
 
 
 @pytest.mark.parametrize("trace", ["masters", "member", "log"])
@@ -494,7 +507,7 @@ def test_a_copied_folder_of_a_single_server_of_0_5_0_names_that_server(site):
 
 
 def test_a_triad_that_has_formed_under_0_5_0_in_between_counts(site):
-    write_memory(site.settings.state_dir, ServerMemory(lines=lines(OWN, machine="")))
+    write_server_history(site.settings.state_dir, ServerHistory(lines=lines(OWN, machine="")))
     assert recalled(site).former.keys() == {B, C}
 
 
@@ -512,17 +525,17 @@ def test_after_a_split_under_0_5_0_it_warns_only_of_the_old_triad(site, partners
 def test_only_features_that_have_not_ended_count():
     name = "palserver_license_expiry_timestamp_seconds"
     metrics = f'# TYPE {name} gauge\n{name}{{feature="F"}} +Inf\n{name}{{feature="G"}} 5.0\n'
-    assert status_probe.read_valid_features(metrics, 5.0) == {"F"}
-    assert status_probe.read_valid_features("", 5.0) is None
+    assert status_probe.parse_unexpired_features(metrics, 5.0) == {"F"}
+    assert status_probe.parse_unexpired_features("", 5.0) is None
 
 
 def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monkeypatch):
     with Site(tmp_path, "1.0 permanent 3") as site:
-        cluster = site.start().node.about()["cluster"]
+        cluster = site.start().node.common_response_fields()["cluster"]
         site.stop()
         partners = Partners(site)
         partners.answers = [status(OWN, [OWN], master=OWN, cluster=cluster)]
-        monkeypatch.setattr(status_probe, "ask_servers", partners.ask)
+        monkeypatch.setattr(status_probe, "probe_servers", partners.ask)
         site.license.write_text(site.license.read_text().replace("27000", "27001"))
         assert site.start().take("a") == "no-quorum"
         (warning,) = site.warnings("files")

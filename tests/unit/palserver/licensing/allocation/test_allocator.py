@@ -55,7 +55,7 @@ def test_overdraft_is_granted_but_not_lent(options, extra):
     """MAX_OVERDRAFT lowers it."""
     master = Master("FEATURE A acme 1.0 permanent 2 OVERDRAFT=3 BORROW", options)
     assert (granted(master, "ann", for_s=60), granted(master, "bob")) == (2, extra)
-    (pool,) = master.service.pools(0.0)
+    (pool,) = master.service.summarize_pools(0.0)
     assert (pool["total"], pool.get("overdraft", 0)) == (2 + extra, extra)
 
 
@@ -150,14 +150,14 @@ def test_after_a_restart_every_silent_lease_ends_also_beside_seats_of_a_suite():
 
 def test_while_the_store_is_far_behind_only_checkouts_of_one_seat_are_granted():
     master = Master(TEN)
-    master.unconfirmed_records = lambda: 10**6
+    master.count_pending_records = lambda: 10**6
     assert [master.take("1", count=2), master.take("2")] == ["overloaded", 201]
 
 
 def test_the_report_shows_the_valid_lines_of_a_pool_or_else_the_ended_ones():
     master = Master("INCREMENT A acme 2 1-jan-2030 1\nINCREMENT A acme 1 2-jan-2030 1")
     for shown in (("2", 2), ("1", 1), ("2", 0)):
-        (pool,) = master.service.pools(master.now)
+        (pool,) = master.service.summarize_pools(master.now)
         assert (pool["version"], pool["total"], pool["vendor"]) == (*shown, "acme")
         master.wait(DAY_S)
 

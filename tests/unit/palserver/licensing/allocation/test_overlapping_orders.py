@@ -10,7 +10,7 @@ import pytest
 
 from palclient import read_license_file
 from palclient.licenses.validation import validate_files
-from palserver.model.license_lines import all_spans, covers
+from palserver.model.license_lines import all_spans, covers_version
 from tests.support.virtual.master import DAY_S, HEAD
 from tests.support.virtual.orders import (
     Orders,
@@ -112,7 +112,7 @@ def test_a_single_window_makes_way_to_a_line_that_shares_no_seats(windows, grant
 def test_a_window_does_not_make_way_for_a_larger_one_of_its_own_group():
     master = Orders([DATED_10, SHARED[1]])
     assert [master.take(f"a{n}", version="1.0", count=n) for n in (1, 2)] == [201, 201]
-    assert (len(master.table.seats_of("a2")), master.in_use()) == (2, {"A": 3})
+    assert (len(master.table.seats_held_by("a2")), master.in_use()) == (2, {"A": 3})
 
 
 @pytest.mark.parametrize("first", [1, 2])
@@ -385,11 +385,11 @@ def test_random_orders_against_every_way_to_seat_the_holders(with_loans):
             assert (answer == 201) == is_possible or (with_loans and is_possible), (lines, held)
             if answer == 201:
                 held[f"id{step}"] = asked
-            assert master.table.in_use("A") == len(held)
+            assert master.table.seats_in_use("A") == len(held)
             for line, seats in all_spans(master.config.lines["A"]):
-                grants = [e.grant for e in master.table.held_in("A") if e.index in seats]
-                assert all(covers(line, each.version) for each in grants)
-                assert line.borrow_s or not any(each.borrowed_until for each in grants)
+                grants = [e.grant for e in master.table.held_seats("A") if e.index in seats]
+                assert all(covers_version(line, each.version) for each in grants)
+                assert line.max_borrow_s or not any(each.borrowed_until for each in grants)
 
 
 def written(line, serial):

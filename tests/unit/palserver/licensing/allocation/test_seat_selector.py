@@ -5,7 +5,7 @@ from hashlib import sha256
 
 import pytest
 
-from palserver.model.seats import GROUP_DIGITS, Table, encode_holder
+from palserver.model.seats import GROUP_DIGITS, SeatTable, encode_holder
 from tests.support.virtual.master import DAY_S, Master
 
 OLD, NEW = "INCREMENT A acme 3.0 permanent 1", "INCREMENT A acme 4.5 permanent 1"
@@ -177,7 +177,7 @@ def test_a_seat_that_an_earlier_release_shared_by_display_stays_with_its_host():
     group = sha256(b"('A', '1', '', [('display', '')])").hexdigest()[:GROUP_DIGITS]
     (seat,) = master.table.records()
     grant = replace(seat.grant, holder_json=encode_holder(seat.grant.holder, group, float("inf")))
-    master.table = Table({}, [replace(seat, grant=grant)], now=0.0)
+    master.table = SeatTable({}, [replace(seat, grant=grant)], now=0.0)
     master.restart()
     assert [master.take("2", "ann@x"), master.take("3", "bob@y")] == [201, "seats-taken"]
     master.give("1")

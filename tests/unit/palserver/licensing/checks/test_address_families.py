@@ -7,7 +7,10 @@ from ipaddress import IPv6Address
 import pytest
 
 from palclient import read_options_file
-from palserver.licensing.checks.address_families import family_alerts, find_one_family
+from palserver.licensing.checks.address_families import (
+    address_family_alerts,
+    find_single_family_rules,
+)
 from tests.support.virtual.master import Master
 
 POOLS = "FEATURE A acme 2.0 permanent 5\nFEATURE B acme 2.0 permanent 5"
@@ -87,15 +90,20 @@ def test_a_pattern_that_matches_the_short_or_the_long_form_of_an_address_means_i
     ],
 )
 def test_which_rules_name_only_one_family(text, expected):
-    assert find_one_family(read_options_file(text.encode()), Master(POOLS).config.lines) == expected
+    assert (
+        find_single_family_rules(read_options_file(text.encode()), Master(POOLS).config.lines)
+        == expected
+    )
 
 
 def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
     package = 'PACKAGE P acme 1 COMPONENTS="A"\nFEATURE P acme 1 permanent 5'
     pools = {"A": Master(package).config.lines["A"]}
     text = b"INCLUDE P INTERNET 10.*"
-    assert find_one_family(read_options_file(text), pools) == {"IPv4": [1]}
-    assert find_one_family(read_options_file(text + b"\nINCLUDE A HOST fd12:*"), pools) == {}
+    assert find_single_family_rules(read_options_file(text), pools) == {"IPv4": [1]}
+    assert (
+        find_single_family_rules(read_options_file(text + b"\nINCLUDE A HOST fd12:*"), pools) == {}
+    )
 
 
 @pytest.mark.parametrize(
@@ -109,6 +117,6 @@ def test_the_rules_of_a_package_are_judged_with_those_of_its_components():
     ],
 )
 def test_only_a_server_on_both_families_warns(addresses, warns):
-    texts = [each.text for each in family_alerts({"IPv4": [1, 4]}, addresses)]
+    texts = [each.text for each in address_family_alerts({"IPv4": [1, 4]}, addresses)]
     words = "only IPv4 addresses (lines 1, 4), but the server also listens on IPv6"
     assert [words in text for text in texts] == [True] * warns

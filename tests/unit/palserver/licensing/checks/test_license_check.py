@@ -15,10 +15,10 @@ from palserver.licensing.checks.license_check import (
     BAD_FILE,
     BAD_SIGNATURE,
     WRONG_HOST,
-    altered_lines,
-    objection,
+    check_license_file,
+    find_tampered_lines,
 )
-from palserver.licensing.rules.pool_lines import find_unserved_lines, licensed_lines
+from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
 
 PLAIN = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
 SERVER lic2 0A0027000002 27000
@@ -37,7 +37,7 @@ def read(text: str) -> LicenseFile:
 
 def code(text: str, *own: str) -> int | None:
     """Return the error number with which a node refuses to start, or None."""
-    found = objection(read(text), own or ("0A0027000002",))
+    found = check_license_file(read(text), own or ("0A0027000002",))
     return found.code if found else None
 
 
@@ -53,7 +53,7 @@ def test_a_node_refuses_a_file_for_other_machines() -> None:
     """T12: -9."""
     assert code(SIGNED, "0A0027000004") == WRONG_HOST
     assert code("FEATURE A palisade 8.0 permanent uncounted HOSTID=ANY SIGN=1\n") == WRONG_HOST
-    found = objection(read(SIGNED), ["b", "a"])
+    found = check_license_file(read(SIGNED), ["b", "a"])
     assert (
         str(found)
         == "license file, line 1: No SERVER line has the host ID of this machine, a or b. (-9)"
@@ -122,7 +122,7 @@ def test_the_order_of_the_server_lines_is_not_signed() -> None:
 )
 def test_a_node_refuses_server_lines_that_make_no_triad(old: str, new: str, line: int) -> None:
     """T10, T12: not three SERVER lines, or PRIMARY_IS_MASTER on the wrong line."""
-    found = objection(read(SIGNED.replace(old, new)), ["0A0027000002"])
+    found = check_license_file(read(SIGNED.replace(old, new)), ["0A0027000002"])
     assert found is not None
     assert (found.code, found.line, found.path) == (BAD_FILE, line, None)
 
@@ -148,7 +148,7 @@ def test_signatures_of_a_vendor_are_not_checked() -> None:
 def test_without_the_extra_no_signature_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     """The extra ``signing``."""
     monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
-    assert altered_lines(read(SIGNED.replace(" 5 ", " 6 "))) == []
+    assert find_tampered_lines(read(SIGNED.replace(" 5 ", " 6 "))) == []
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_signing_and_checking_agree(old: str, new: str) -> None:
         for line in license_file.features
         if check_signature(license_file, line) != SignatureStatus.VALID
     ]
-    assert looked == altered_lines(license_file)
+    assert looked == find_tampered_lines(license_file)
 
 
 # --- what is licensed -----------------------------------------------------------------------------
@@ -182,7 +182,7 @@ def test_superseded_and_uncounted_lines_bring_no_seats() -> None:
         + "INCREMENT RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE ISSUED=1-jan-2025\n"
         + "FEATURE FREE elsewhere 9.0 permanent uncounted HOSTID=ANY\n"
     )
-    lines = licensed_lines(license_file)
+    lines = build_pool_lines(license_file)
     assert {name: [line.seats for line in each] for name, each in lines.items()} == {
         "RISK_IND80": [3]
     }
@@ -198,15 +198,15 @@ def test_the_feature_line_that_counts_is_the_first_in_force() -> None:
     license_file = read(
         f"{PLAIN}FEATURE RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE START=1-jan-2025"
     )
-    assert [line.seats for line in licensed_lines(license_file)["RISK_IND80"]] == [3]
+    assert [line.seats for line in build_pool_lines(license_file)["RISK_IND80"]] == [3]
 
 
 def test_a_common_vendor_daemon_serves_lines_of_other_vendors() -> None:
     """Lines with AUTH= need a VENDOR line, but not one of their vendor's name."""
     other = "INCREMENT GAS elsewhere 9.0 permanent 3 AUTH={ elsewhere=( SIGN=12 ) }\n"
-    [line] = licensed_lines(read(PLAIN + other))["GAS"]
+    [line] = build_pool_lines(read(PLAIN + other))["GAS"]
     assert (line.seats, line.vendor) == (3, "palisade")
-    assert "GAS" not in licensed_lines(read(PLAIN.replace("VENDOR", "#") + other))
+    assert "GAS" not in build_pool_lines(read(PLAIN.replace("VENDOR", "#") + other))
 
 
 # ---------------------------------------------------------------------------------------------- T11

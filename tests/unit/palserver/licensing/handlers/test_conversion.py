@@ -18,7 +18,7 @@ def test_the_last_seat_becomes_a_loan_before_those_who_wait(options):
     master = Master(ONE, options)
     assert (master.take("held"), master.take("waits", "bob", queue=True)) == (201, 202)
     assert convert(master) == (201, "held")
-    assert [(each.word, each.reason) for each in master.usage[-2:]] == [
+    assert [(each.kind, each.reason) for each in master.usage[-2:]] == [
         ("IN", "NOW BORROWED"),
         ("OUT", ""),
     ]
@@ -90,12 +90,12 @@ def test_the_other_windows_go_on_with_a_seat_that_becomes_a_loan(held, end, rest
         assert (master.take("lease", replaces="loan"), master.body["replaced"]) == (201, "loan")
         assert master.take("desk", "ann@desk") == 201
         master.give("lease", "desk")
-    assert master.table.holding("loan") is None
+    assert master.table.first_seat("loan") is None
     for leaving in others:
         assert (master.renew(leaving), master.take("bob", "bob")) == ([leaving], "seats-taken")
         master.give(leaving)
     assert master.in_use() == {"A": 0}
-    seats = [(each.word, each.details.get("seats", 1)) for each in master.usage]
+    seats = [(each.kind, each.details.get("seats", 1)) for each in master.usage]
     assert sum(n * {"OUT": 1, "IN": -1}.get(word, 0) for word, n in seats) == 0
 
 
@@ -153,7 +153,7 @@ def test_a_shared_seat_is_lent_unless_a_free_one_lasts_longer(short, is_full, re
     if is_full:
         master.take("bob", "bob")
     assert convert(master, for_s=9 * DAY_S) == (201, replaced)
-    assert master.table.holding("loan").grant.borrowed_until == START + days * DAY_S
+    assert master.table.first_seat("loan").grant.borrowed_until == START + days * DAY_S
 
 
 def test_a_loan_does_not_move_its_windows_to_a_line_that_ends_before_theirs():

@@ -10,11 +10,11 @@ import pytest
 from fakeserver.model.events import Answer, ReloadOptions
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.options.reader import read_options_file
-from palserver.licensing.rules.pool_lines import licensed_lines
-from palserver.model.license_lines import LicensedLine
+from palserver.licensing.rules.pool_lines import build_pool_lines
+from palserver.model.license_lines import PoolLine
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
-from palserver.model.timing import held_s
+from palserver.model.timing import with_drift_margin_s
 from tests.support.virtual_triad import (
     PRIMARY,
     SECONDARY,
@@ -30,7 +30,7 @@ DAY_S = 24 * HOUR_S
 class Borrowers:
     """A virtual triad with a pool of two seats, and those who borrow from it."""
 
-    def __init__(self, *, lines: tuple[LicensedLine, ...] = (), grants: str = "replicated") -> None:
+    def __init__(self, *, lines: tuple[PoolLine, ...] = (), grants: str = "replicated") -> None:
         self.triad = VirtualTriad(features={"RISK": 2})
         for host in self.triad.hosts.values():
             licensed = {"RISK": lines} if lines else {}
@@ -86,7 +86,7 @@ def test_a_borrowed_seat_needs_no_renewal_and_comes_back_at_its_end() -> None:
     borrowers.triad.run(50)
     assert [borrowers.take("c"), borrowers.take("d")] == [201, 409]
     # One ttl for clocks that differ.
-    borrowers.triad.run(50 + held_s(TTL_S))
+    borrowers.triad.run(50 + with_drift_margin_s(TTL_S))
     assert [borrowers.take("e"), borrowers.take("f")] == [201, 201]
 
 
@@ -161,17 +161,17 @@ def test_the_shortest_time_counts() -> None:
     borrowers.ask(Return(ids=("a",)))
     borrowers.reload("MAX_BORROW_HOURS RISK 5")
     assert borrowed_s(borrowers.borrow("b", DAY_S)) == 5 * HOUR_S
-    line = LicensedLine(version="9", seats=2, borrow_s=2 * HOUR_S)
+    line = PoolLine(version="9", seats=2, max_borrow_s=2 * HOUR_S)
     assert borrowed_s(Borrowers(lines=(line,)).borrow("a", DAY_S)) == 2 * HOUR_S
-    ending = LicensedLine(version="9", seats=2, borrow_s=DAY_S, until_s=2000.0)
+    ending = PoolLine(version="9", seats=2, max_borrow_s=DAY_S, until_s=2000.0)
     assert borrowed_s(Borrowers(lines=(ending,)).borrow("a", DAY_S)) < 1000
 
 
 def test_only_the_seats_of_lines_with_borrow_can_be_borrowed() -> None:
     """B1: the keyword BORROW."""
-    plain = LicensedLine(version="9", seats=1)
+    plain = PoolLine(version="9", seats=1)
     assert Borrowers(lines=(plain, plain)).borrow("a").body["code"] == -117
-    borrowers = Borrowers(lines=(plain, LicensedLine(version="9", seats=1, borrow_s=DAY_S)))
+    borrowers = Borrowers(lines=(plain, PoolLine(version="9", seats=1, max_borrow_s=DAY_S)))
     assert borrowers.borrow("a").status == 201
     assert borrowers.borrow("b").body["code"] == -4
 
@@ -199,8 +199,8 @@ def test_borrow_is_read_from_the_license_file() -> None:
         "SERVER a ANY 1\nSERVER b ANY 2\nSERVER c ANY 3\nVENDOR v\nFEATURE A v 1 permanent 1\n"
         "FEATURE B v 1 permanent 1 BORROW\nFEATURE C v 1 permanent 1 BORROW=3\n"
     )
-    lines = licensed_lines(read_license_file(text.encode()))
-    assert [lines[name][0].borrow_s for name in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
+    lines = build_pool_lines(read_license_file(text.encode()))
+    assert [lines[name][0].max_borrow_s for name in "ABC"] == [0, 7 * DAY_S, 3 * HOUR_S]
     wrong = read_license_file(text.replace("BORROW=3", "BORROW=long").encode())
     assert [problem.message for problem in wrong.errors] == [
         "BORROW must be a number of hours, got long."

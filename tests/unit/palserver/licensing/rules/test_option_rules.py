@@ -9,11 +9,17 @@ import pytest
 
 from fakeserver.model.events import Answer, ReloadOptions
 from palclient.licenses.options.reader import OptionsFile, read_options_file
-from palserver.licensing.rules.option_rules import HolderKind, OptionRules
-from palserver.model.license_lines import LicensedLine, covers, refusal, summary, valid_spans
+from palserver.licensing.rules.option_rules import HolderQuotas, OptionRules
+from palserver.model.license_lines import (
+    PoolLine,
+    covers_version,
+    deny_if_unlicensed,
+    summarize_pool,
+    valid_spans,
+)
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.roles import Role
-from palserver.model.timing import held_s
+from palserver.model.timing import with_drift_margin_s
 from tests.support.virtual.master import Master
 from tests.support.virtual_triad import PRIMARY, SECONDARY, TTL_S, VirtualTriad
 
@@ -40,7 +46,7 @@ def barred(
     lines: Iterable[str], holder: str, feature: str = POOL, versions: Iterable[str] = ()
 ) -> object:
     """Return the code of the refusal that does not depend on free seats, or None."""
-    refused = OptionRules(options(*lines), {POOL: frozenset(versions)}).refusal(
+    refused = OptionRules(options(*lines), {POOL: frozenset(versions)}).check_access(
         feature, holder_of(holder)
     )
     return refused and refused.body["code"]
@@ -106,15 +112,15 @@ def test_a_seat_uses_one_reservation_whoever_came_first(own: int, holders: str, 
     rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {own} A USER ann"
     master = Master("FEATURE A acme 1 permanent 9", rules)
     assert {201} >= {master.take(str(n), user) for n, user in enumerate(holders.split())}
-    assert master.service.pools(0.0)[0]["reserved"] == kept
+    assert master.service.summarize_pools(0.0)[0]["reserved"] == kept
 
 
 # --- license lines --------------------------------------------------------------------------------
 
 LINES = (
-    LicensedLine(version="8.0", seats=2, until_s=100),
-    LicensedLine(version="9.5", seats=1, from_s=50),
-    LicensedLine(version="8.0", seats=1),
+    PoolLine(version="8.0", seats=2, until_s=100),
+    PoolLine(version="9.5", seats=1, from_s=50),
+    PoolLine(version="8.0", seats=1),
 )
 
 
@@ -134,14 +140,14 @@ def test_each_license_line_is_valid_for_its_versions_and_dates(
     version: str, now: float, seats: int
 ) -> None:
     """-10, -21, -31, for each seat. Version 8.10 equals 8.1."""
-    spans = [span for span in valid_spans(LINES, now) if covers(span.line, version)]
+    spans = [span for span in valid_spans(LINES, now) if covers_version(span.line, version)]
     assert sum(1 << index for span in spans for index in span.seats) == seats
-    assert (refusal(POOL, LINES, version, now) is None) == bool(seats)
+    assert (deny_if_unlicensed(POOL, LINES, version, now) is None) == bool(seats)
 
 
 def test_lines_that_are_not_valid_now_issue_no_seats() -> None:
     """A usage report counts neither expired nor future lines."""
-    assert [summary(LINES, now)["total"] for now in (0, 60, 100)] == [3, 4, 2]
+    assert [summarize_pool(LINES, now)["total"] for now in (0, 60, 100)] == [3, 4, 2]
 
 
 @pytest.mark.parametrize(
@@ -151,15 +157,15 @@ def test_the_error_code_says_why_no_license_line_is_valid(
     version: str, now: float, code: int | None
 ) -> None:
     """-21 takes precedence over -31, and -31 over -10."""
-    refused = refusal(POOL, LINES, version, now)
+    refused = deny_if_unlicensed(POOL, LINES, version, now)
     assert (refused and refused.body["code"]) == code
 
 
 def test_a_license_is_valid_until_the_end_of_its_last_day() -> None:
     """-10."""
-    line = LicensedLine(version="1", seats=1, until_s=86400)
-    assert refusal(POOL, [line], "1", 86399.9) is None
-    refused = refusal(POOL, [line], "1", 86400)
+    line = PoolLine(version="1", seats=1, until_s=86400)
+    assert deny_if_unlicensed(POOL, [line], "1", 86399.9) is None
+    refused = deny_if_unlicensed(POOL, [line], "1", 86400)
     assert refused is not None
     assert (refused.body["code"], refused.body["detail"]) == (
         -10,
@@ -279,13 +285,13 @@ def test_a_poll_at_a_full_pool_is_judged_alone(monkeypatch: pytest.MonkeyPatch) 
     clients = [str(number) for number in range(9)]
     assert {counter.take(each, f"u{each}", queue=True) for each in clients} == {201, 202}
     judged: set[str] = set()
-    kind = OptionRules.kind
+    kind = OptionRules.get_quotas
 
-    def note(rules: OptionRules, feature: str, holder: Any) -> HolderKind:
+    def note(rules: OptionRules, feature: str, holder: Any) -> HolderQuotas:
         judged.add(holder["user"])
         return kind(rules, feature, holder)
 
-    monkeypatch.setattr(OptionRules, "kind", note)
+    monkeypatch.setattr(OptionRules, "get_quotas", note)
     assert counter.take("8", "u8", queue=True) == 202
     assert judged == {"u8"}
 
@@ -318,7 +324,7 @@ def test_the_next_master_applies_the_same_options() -> None:
     assert counter.take("2", "bob") == 201
     counter.give("2")
     counter.triad.crash(PRIMARY)
-    counter.triad.run_until_serving(10 * held_s(TTL_S))
+    counter.triad.run_until_serving(10 * with_drift_margin_s(TTL_S))
     assert counter.triad.master() is SECONDARY
     assert counter.take("3", "ann") == -87
     assert counter.take("4", "carl") == -4

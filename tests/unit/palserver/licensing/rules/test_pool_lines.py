@@ -2,12 +2,12 @@
 
 import pytest
 
-from fakeserver.model.license_files import not_enforced
+from fakeserver.model.license_files import list_unenforced_settings
 from palclient import cli, read_license_file, read_options_file
 from palclient.licenses.file import packages
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
-from palserver.licensing.rules.pool_lines import find_unserved_lines, licensed_lines
+from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
 from tests.support.virtual.master import HEAD
 
 LINE = "INCREMENT A acme 1.0 permanent 2 "
@@ -32,10 +32,10 @@ def read(lines):
 def test_a_line_with_a_restriction_is_served_only_by_the_fake(more, word):
     """An unknown keyword may be a restriction."""
     file = read(LINE + more)
-    assert "A" in licensed_lines(file, strict=False)
-    assert licensed_lines(file) == {}
+    assert "A" in build_pool_lines(file, strict=False)
+    assert build_pool_lines(file) == {}
     assert word in dict(find_unserved_lines(file))[3]
-    assert word in not_enforced(file, None)[0]
+    assert word in list_unenforced_settings(file, None)[0]
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_lint_and_servers_name_the_same(more, options, words, tmp_path, capsys):
     opt.write_text(options)
     assert cli.main(["license", "lint", str(lic), "--options", str(opt)]) == 0
     assert words in capsys.readouterr().out
-    (logged,) = not_enforced(read_license_file(lic), read_options_file(opt))
+    (logged,) = list_unenforced_settings(read_license_file(lic), read_options_file(opt))
     assert words in logged
 
 
@@ -75,7 +75,11 @@ def test_what_is_enforced_or_only_describes_is_not_named():
     """The line is served."""
     file = read(LINE + "HOSTID=ANY DUP_GROUP=UH OVERDRAFT=1 BORROW NOTICE=x SN=1 sort=1 SIGN=12")
     options = read_options_file(b"GROUP g x\nMAX_OVERDRAFT A 1\nMAX 1 A GROUP ALL_GROUPS")
-    assert [*not_enforced(file, options), *find_unserved_lines(file), *options.problems] == []
+    assert [
+        *list_unenforced_settings(file, options),
+        *find_unserved_lines(file),
+        *options.problems,
+    ] == []
 
 
 def test_keywords_that_the_signature_does_not_cover_license_nothing():
@@ -83,8 +87,8 @@ def test_keywords_that_the_signature_does_not_cover_license_nothing():
     text = sign_license(f"{HEAD}{LINE}\nPACKAGE A acme 1.0 COMPONENTS=B\n", new_key())
     edited = text.replace(LINE, LINE + "overdraft=9 dup_group=SITE borrow vendor_string=pro")
     edited = read_license_file(edited.replace("COMP", "components=C COMP").encode())
-    assert licensed_lines(edited) == licensed_lines(read_license_file(text.encode()))
-    assert len(not_enforced(edited, None)) == 5
+    assert build_pool_lines(edited) == build_pool_lines(read_license_file(text.encode()))
+    assert len(list_unenforced_settings(edited, None)) == 5
 
 
 def test_a_later_package_supersedes_and_components_are_bounded(monkeypatch):
@@ -94,5 +98,5 @@ def test_a_later_package_supersedes_and_components_are_bounded(monkeypatch):
         f"{LINE}\n{LINE}\nPACKAGE A acme COMPONENTS=OLD\n"
         "PACKAGE A acme COMPONENTS=NEW SUPERSEDE ISSUED=1-jan-2030"
     )
-    assert {name: len(pool) for name, pool in licensed_lines(file).items()} == {"A": 2, "NEW": 1}
-    assert len(not_enforced(file, None)) == 2
+    assert {name: len(pool) for name, pool in build_pool_lines(file).items()} == {"A": 2, "NEW": 1}
+    assert len(list_unenforced_settings(file, None)) == 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from palserver.licensing.tracking.expiry import STEPS_LIMIT, EndTimes
+from palserver.licensing.tracking.expiry import MAX_EXPIRY_CHECKS, LeaseExpirySchedule
 from palserver.model.timing import NEVER
 
 LEASES = st.sampled_from("abcde")
@@ -21,37 +21,37 @@ TTL_S = 10.0
 )
 def test_each_lease_ends_a_ttl_after_its_last_renewal(steps: list[tuple[str, str, float]]) -> None:
     """E3: compared with a dictionary that is searched from end to end."""
-    ends, expected, now = EndTimes(), dict[str, float](), 0.0
+    ends, expected, now = LeaseExpirySchedule(), dict[str, float](), 0.0
     for kind, lease, pause_s in steps:
         now += pause_s
         due = {each for each, end in expected.items() if end <= now}
         assert not due or ends.next_check_at <= now
-        assert set(ends.take_ended(now)) == due
+        assert set(ends.pop_expired(now)) == due
         expected = {each: end for each, end in expected.items() if each not in due}
         if kind == "renew":
-            ends.extend(lease, now + TTL_S)
+            ends.set_expiry(lease, now + TTL_S)
             expected[lease] = now + TTL_S
         else:
-            ends.drop(lease)
+            ends.discard(lease)
             expected.pop(lease, None)
         assert ends.next_check_at <= min(expected.values(), default=NEVER)
 
 
 def test_many_leases_end_in_pieces() -> None:
     """A client that dies with 2,500 leases delays no heartbeat."""
-    ends = EndTimes()
-    for number in range(2 * STEPS_LIMIT + 500):
-        ends.extend(str(number), 1.0)
+    ends = LeaseExpirySchedule()
+    for number in range(2 * MAX_EXPIRY_CHECKS + 500):
+        ends.set_expiry(str(number), 1.0)
     pieces = []
     while ends.next_check_at <= 2.0:
-        pieces.append(len(list(ends.take_ended(2.0))))
-    assert pieces == [STEPS_LIMIT, STEPS_LIMIT, 500]
+        pieces.append(len(list(ends.pop_expired(2.0))))
+    assert pieces == [MAX_EXPIRY_CHECKS, MAX_EXPIRY_CHECKS, 500]
 
 
 def test_returned_leases_need_no_memory() -> None:
     """A master that serves a thousand checkouts a second keeps no entry of each for a ttl."""
-    ends = EndTimes()
-    for number in range(10 * STEPS_LIMIT):
-        ends.extend(str(number), 1.0)
-        ends.drop(str(number))
-    assert len(ends._heap) <= STEPS_LIMIT + 1
+    ends = LeaseExpirySchedule()
+    for number in range(10 * MAX_EXPIRY_CHECKS):
+        ends.set_expiry(str(number), 1.0)
+        ends.discard(str(number))
+    assert len(ends._heap) <= MAX_EXPIRY_CHECKS + 1

@@ -20,7 +20,7 @@ def test_a_removed_id_is_refused_for_a_week_whatever_restarts():
         master.wait(DAY_S)
         assert master.take("ann@pc") == "id-returned"
     master.wait(60)
-    assert not list(master.table.held())
+    assert not list(master.table.held_checkouts())
 
 
 def test_a_borrowed_seat_is_removed_only_by_force():
@@ -54,7 +54,7 @@ def test_a_day_after_the_end_only_leases_that_another_line_covers_renew(later, k
     assert len(master.renew(*"123")) == 3
     master.wait(1)
     assert master.take("1", version="1") == (200 if kept == 3 else "expired")
-    assert len(master.renew(*"123")) == master.table.in_use("A") == kept
+    assert len(master.renew(*"123")) == master.table.seats_in_use("A") == kept
 
 
 def test_without_a_cutoff_leases_outlive_their_license():

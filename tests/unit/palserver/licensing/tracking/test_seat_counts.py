@@ -9,7 +9,7 @@ import pytest
 from fakeserver.model.events import ReloadOptions
 from palclient.licenses.options.reader import read_options_file
 from palserver.licensing.tracking import seat_counts
-from palserver.licensing.tracking.seat_counts import SeatCounts
+from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.model.requests import Checkout, Renew, Request, Return
 from palserver.model.roles import Role
 from tests.support.virtual_triad import PRIMARY, TTL_S, VirtualTriad
@@ -67,19 +67,19 @@ def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
     """
     service = triad.node(triad.run_until_serving(5.0))._service
     assert service is not None
-    kept = service.state.count_seats()
+    kept = service.state.get_seat_counts()
     assert kept is not None
-    found = SeatCounts(kept.rules, kept._table)
+    found = HeldSeatCounts(kept.rules, kept._table)
     while not found.is_complete:
-        found.count_some()
+        found.count_next_batch()
     assert kept._limited == found._limited
-    assert kept.reservations(POOL).by_line() == found.reservations(POOL).by_line()
-    borrowed = sum(bool(seat.grant.borrowed_until) for seat in kept._table.held_in(POOL))
-    assert kept._table.borrowed(POOL) == borrowed
+    assert kept.reservations(POOL).unused_by_line() == found.reservations(POOL).unused_by_line()
+    borrowed = sum(bool(seat.grant.borrowed_until) for seat in kept._table.held_seats(POOL))
+    assert kept._table.count_borrowed(POOL) == borrowed
     assert kept._lingering == found._lingering
-    limits = [kept.rules.kind(POOL, holder).limits[-1] for holder in (ANN, BOB, CARL)]
-    ann, bob, carl = (kept.limited(POOL, limit, besides={}) for limit in limits)
-    return ann, bob, carl, borrowed, len(kept.lingering(POOL, BOB))
+    limits = [kept.rules.get_quotas(POOL, holder).limits[-1] for holder in (ANN, BOB, CARL)]
+    ann, bob, carl = (kept.count_toward_limit(POOL, limit, requester={}) for limit in limits)
+    return ann, bob, carl, borrowed, len(kept.lingering_seats(POOL, BOB))
 
 
 def test_counts_follow_each_change_of_the_table() -> None:
@@ -134,7 +134,7 @@ def test_a_large_table_is_counted_in_steps_while_leases_are_renewed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """100,000 seats under twenty rules take seconds, and heartbeats must go on."""
-    monkeypatch.setattr(seat_counts, "COUNTED_AT_ONCE", 1)
+    monkeypatch.setattr(seat_counts, "COUNT_BATCH_SIZE", 1)
     triad = new_triad()
     for number in range(7):
         assert ask(triad, checkout(str(number), CARL)) == 201

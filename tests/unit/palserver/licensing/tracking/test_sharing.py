@@ -169,7 +169,7 @@ def test_use_is_the_sum_of_each_groups_largest_checkout_whatever_happens(seed):
     logged = dict.fromkeys("SAB", 0)
     for event in master.usage:
         seats = event.details.get("seats", event.checkout.count)
-        logged[event.feature] += {"OUT": seats, "IN": -seats}.get(event.word, 0)
+        logged[event.feature] += {"OUT": seats, "IN": -seats}.get(event.kind, 0)
     assert logged == master.in_use()
 
 
@@ -178,5 +178,5 @@ def test_each_window_is_logged_but_the_seat_counts_once():
     master = Master("FEATURE A acme 1.0 permanent 2 DUP_GROUP=UH")
     assert {master.take(name) for name in "123"} == {201}
     master.give(*"123")
-    assert [event.word for event in master.usage] == ["OUT"] * 3 + ["IN"] * 3
+    assert [event.kind for event in master.usage] == ["OUT"] * 3 + ["IN"] * 3
     assert [event.details.get("seats", 1) for event in master.usage[:3]] == [1, 0, 0]

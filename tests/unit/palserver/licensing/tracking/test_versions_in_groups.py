@@ -2,7 +2,7 @@
 
 import pytest
 
-from palserver.licensing.tracking.sharing import REGROUP_LIMIT, group_name
+from palserver.licensing.tracking.sharing import MAX_REGROUPED_MEMBERS, group_name
 from tests.support.virtual.master import DAY_S
 from tests.support.virtual.orders import Orders, package
 
@@ -34,7 +34,7 @@ def test_two_versions_share_one_seat_in_either_order(old_terms, first, second, k
     assert (master.renew(second), master.in_use()) == ([second], {"A": 1})
     master.give(second)
     assert master.in_use() == {"A": 0}
-    assert [event.details.get("seats", 1) for event in master.usage if event.word == "OUT"] == [
+    assert [event.details.get("seats", 1) for event in master.usage if event.kind == "OUT"] == [
         1,
         0,
     ]
@@ -57,10 +57,10 @@ def test_a_group_is_named_by_the_line_that_it_is_on():
         {group_name("A", e, {"user": "ann", "host": "pc"})} for e in master.config.lines["A"]
     )
     assert [master.take(name, version=name[:3]) for name in ("1.0", "1.0 b", "2.0")] == [201] * 3
-    assert {seat.grant.group for seat in master.table.held()} == new
+    assert {seat.grant.group for seat in master.table.held_checkouts()} == new
     master.give("2.0")
     assert master.take("bob", "bob", version="2.0") == 201
-    assert {master.table.holding(name).grant.group for name in ("1.0", "1.0 b")} == old
+    assert {master.table.first_seat(name).grant.group for name in ("1.0", "1.0 b")} == old
 
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 60", "RESERVE 1 A USER ann"])
@@ -111,7 +111,7 @@ def test_a_group_needs_the_higher_version_only_for_the_seats_that_run_it(order):
 def test_a_whole_site_moves_up_without_a_record_for_each_window():
     terms = "DUP_GROUP=SITE"
     master = Orders([line("1.0", 1, terms), line("2.0", 1, terms, end="31-dec-2030")])
-    users = [f"u{number}" for number in range(REGROUP_LIMIT + 2)]
+    users = [f"u{number}" for number in range(MAX_REGROUPED_MEMBERS + 2)]
     assert open_windows(master, users, "1.0") == len(users)
     write = master.next_version
     assert open_windows(master, users, "2.0") == len(users)

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from palserver import clock
 from palserver.triad.admin import key_rotation
 from palserver.triad.etcd.client import EtcdError
-from palserver.triad.etcd.key_certificates import derive
-from palserver.triad.etcd.tls_probe import Outcome
+from palserver.triad.etcd.key_certificates import derive_member_credentials
+from palserver.triad.etcd.tls_probe import HandshakeResult
 
 HOSTS = "lic1", "lic2", "lic3"
 KEYS = "a1", "b2", "c3"
@@ -43,7 +43,7 @@ def run(work, **later):
             loop.call_at(int(name.removeprefix("at_")), act)
 
         async def timed():
-            clock.CURRENT.set(clock.Clock(loop.time, loop.time))
+            clock.CLOCK_OVERRIDE.set(clock.Clock(loop.time, loop.time))
             return await work, time.now
 
         return runner.run(timed())
@@ -83,8 +83,8 @@ class Machine:
 
     async def shake_hands(self, member, tls):
         """Stand in for the function of ``handshakes``."""
-        assert (tls, member.key) == ("the context", KEYS[HOSTS.index(member.host)])
-        return self.outcomes.get(member.host, Outcome.UNKNOWN)
+        assert (tls, member.public_key) == ("the context", KEYS[HOSTS.index(member.host)])
+        return self.outcomes.get(member.host, HandshakeResult.UNKNOWN)
 
     async def _read(self, _keys):
         if not self.etcd_answers:
@@ -101,7 +101,7 @@ class Machine:
 
     def compare(self, keys, hosts=HOSTS, **later):
         """Return the comparison with a license of these keys, and how long it took."""
-        return run(key_rotation.compare_keys(self, files_with(keys, hosts)), **later)
+        return run(key_rotation.compare_server_keys(self, files_with(keys, hosts)), **later)
 
     def reread(self, keys):
         """Put a license with these keys in force."""
@@ -111,7 +111,7 @@ class Machine:
 @pytest.fixture
 def lic1(monkeypatch):
     machine = Machine()
-    monkeypatch.setattr(key_rotation, "shake_hands", machine.shake_hands)
+    monkeypatch.setattr(key_rotation, "probe_tls", machine.shake_hands)
     return machine
 
 
@@ -136,10 +136,10 @@ def test_the_dropped_and_the_added_key_are_named_with_their_hosts(lic1):
 @pytest.mark.parametrize(
     "outcome, hosts",
     [
-        (Outcome.TRUSTED, ["lic3"]),
-        (Outcome.REFUSES, ["lic3"]),
-        (Outcome.OTHER_KEY, []),
-        (Outcome.OTHER_AUTHORITY, []),
+        (HandshakeResult.TRUSTED, ["lic3"]),
+        (HandshakeResult.REJECTED_BY_PEER, ["lic3"]),
+        (HandshakeResult.UNTRUSTED_KEY, []),
+        (HandshakeResult.UNKNOWN_CA, []),
     ],
 )
 @pytest.mark.parametrize("is_present", [True, False])
@@ -154,7 +154,7 @@ def test_a_member_that_answers_shows_whether_it_has_the_key(lic1, outcome, hosts
 
 def test_of_three_dropped_keys_those_of_this_server_and_a_running_one_are_refused(lic1):
     lic1.others.remove("lic2")
-    lic1.outcomes["lic3"] = Outcome.TRUSTED
+    lic1.outcomes["lic3"] = HandshakeResult.TRUSTED
     comparison, took_s = lic1.compare(("x7", "y8", "z9"))
     assert (locked_out(comparison), len(comparison.changes), took_s) == (["lic1", "lic3"], 6, 0)
 
@@ -185,7 +185,9 @@ def test_without_a_quorum_nobody_is_known_to_run(lic1):
 def follow(lic1, is_busy, **later):
     async def work():
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(key_rotation.follow_keys(lic1, lic1.member, is_busy), 60)
+            await asyncio.wait_for(
+                key_rotation.restart_etcd_on_key_change(lic1, lic1.member, is_busy), 60
+            )
 
     run(work(), **later)
 
@@ -206,7 +208,7 @@ def test_new_keys_restart_the_member_once_after_a_quiet_second(lic1, busy_until_
 def test_a_reread_without_new_keys_waits_for_no_master(lic1, keys):
     lic1.reread(keys)
     lic1.view.master = None
-    assert run(key_rotation.wait_for_restart(lic1, lic1.member)) == (None, 0)
+    assert run(key_rotation.wait_for_etcd_restart(lic1, lic1.member)) == (None, 0)
 
 
 @pytest.mark.parametrize("last", ["keys", "etcd", "master"])
@@ -215,22 +217,26 @@ def test_a_reread_waits_for_the_restart_for_etcd_and_for_a_master(lic1, last, at
     lic1.reread(NEW_THIRD)
     lic1.etcd_answers, lic1.view.master = False, None
     steps = {
-        "keys": lambda: lic1.member.admit(lic1.files),
+        "keys": lambda: lic1.member.update_trusted_keys(lic1.files),
         "etcd": lambda: setattr(lic1, "etcd_answers", True),
         "master": lambda: setattr(lic1.view, "master", "lic2"),
     }
-    lic1.member.admit = lambda files: setattr(lic1.member, "trusted", set(files.etcd_keys))
+    lic1.member.update_trusted_keys = lambda files: setattr(
+        lic1.member, "trusted", set(files.etcd_keys)
+    )
     later = {
         f"at_{at_s}": steps.pop(last),
         **dict(zip(["at_1", "at_2"], steps.values(), strict=True)),
     }
-    assert run(key_rotation.wait_for_restart(lic1, lic1.member), **later)[1] == about(took_s)
+    assert run(key_rotation.wait_for_etcd_restart(lic1, lic1.member), **later)[1] == about(took_s)
 
 
 def test_the_certificates_of_a_key_never_change():
     """The digests are those of 0.5.0, whose members must serve beside those of later releases."""
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2, 3)]
     public = [each.public_key().public_bytes_raw().hex() for each in keys]
-    derived = derive(keys[0], "lic1", [*public, public[0]])
-    digests = [sha256(each).hexdigest()[:16] for each in (derived.anchors, derived.identity)]
+    derived = derive_member_credentials(keys[0], "lic1", [*public, public[0]])
+    digests = [
+        sha256(each).hexdigest()[:16] for each in (derived.trust_anchors, derived.identity_pem)
+    ]
     assert digests == ["964ba04bc4357448", "5065313cf2fc4155"]

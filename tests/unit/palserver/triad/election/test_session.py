@@ -7,12 +7,12 @@ import httpx
 import pytest
 
 from palserver import clock
-from palserver.triad.election.roster import Presence
+from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.election.session import EtcdSession
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.etcd.health import Health
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.etcd.health import EtcdHealthMonitor
 
-OWN = Presence(server="a", name="1@a", servers=list("abc"), alphabetical=list("abc"))
+OWN = PublishedServerInfo(server="a", name="1@a", servers=list("abc"), alphabetical=list("abc"))
 
 
 def answering(monkeypatch, *answers):
@@ -24,7 +24,7 @@ def answering(monkeypatch, *answers):
         return httpx.Response(status, content=json.dumps(body))
 
     monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", answer)
-    return Etcd(["http://127.0.0.1:2379"], "/test/", timeout_s=600)
+    return EtcdClient(["http://127.0.0.1:2379"], "/test/", timeout_s=600)
 
 
 def in_term(raft_term, **members):
@@ -36,9 +36,9 @@ def in_term(raft_term, **members):
 def test_a_renewal_by_a_deposed_etcd_leader_does_not_count(monkeypatch, read_in, counts):
     """T7: the new leader has not seen it, and lets the lease end."""
     session = EtcdSession(answering(monkeypatch, in_term(4, ID="9", TTL="600"), in_term(read_in)))
-    session.lease = 9
+    session.lease_id = 9
     asyncio.run(session.renew(600))
-    asyncio.run(session.read(OWN))
+    asyncio.run(session.read_cluster_state(OWN))
     assert (session.valid_until > clock.elapsed_s()) == counts
 
 
@@ -88,8 +88,8 @@ def test_a_learner_does_not_keep_the_others_from_being_asked(monkeypatch):
 )
 def test_an_unsound_version_is_named_and_served(monkeypatch, version, warns, advises):
     """Only one that corrupts data calls the administrator."""
-    health = Health(answering(monkeypatch, in_term(4, version=version)))
-    asyncio.run(health.check(may_clean=False))
+    health = EtcdHealthMonitor(answering(monkeypatch, in_term(4, version=version)))
+    asyncio.run(health.check(reclaim_space=False))
     assert [version in text for text in health.warnings()] == [True] * warns
     assert [version in text for text in health.advice()] == [True] * advises
-    assert not health.cause
+    assert not health.outage_cause

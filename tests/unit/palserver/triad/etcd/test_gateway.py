@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from palclient import AsyncClient, PalError
-from palserver.triad.etcd.client import Etcd, EtcdError
+from palserver.triad.etcd.client import EtcdClient, EtcdError
 
 TURNS = 60
 BODY = b'{"header": {"revision": "1"}}\n'
@@ -64,7 +64,9 @@ def test_a_cancelled_call_to_etcd_loses_no_connection(is_silent):
 
     async def main():
         async with member(is_silent=is_silent) as (port, _):
-            etcd = Etcd([f"http://127.0.0.1:{port}"], "/test/", timeout_s=1 if is_silent else 30)
+            etcd = EtcdClient(
+                [f"http://127.0.0.1:{port}"], "/test/", timeout_s=1 if is_silent else 30
+            )
             await leave_at_each_turn(lambda: etcd.call("kv/range", {}))
             await until(lambda: not in_use(etcd.gateway._http) and not etcd.gateway._tasks)
             await etcd.close()
@@ -78,7 +80,7 @@ def test_a_cancelled_watch_closes_its_connection(is_silent):
 
     async def main():
         async with member(is_silent=is_silent) as (port, connections):
-            etcd = Etcd([f"http://127.0.0.1:{port}"], "/test/", timeout_s=0.5)
+            etcd = EtcdClient([f"http://127.0.0.1:{port}"], "/test/", timeout_s=0.5)
 
             async def watch():
                 with suppress(EtcdError):

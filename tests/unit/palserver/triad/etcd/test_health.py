@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 
 from palserver import clock
-from palserver.triad.election.readiness import OwnVote, find_own_url
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.etcd.health import TWO_LOST, Health
-from palserver.triad.etcd.member_config import members_of
-from palserver.triad.etcd.versions import describe_program, explain_ed25519
-from palserver.triad.managed_etcd.membership import explain_lost_partners
-from palserver.triad.managed_etcd.supervisor import _find_cause
+from palserver.triad.election.readiness import LocalEtcdMemberMonitor, find_local_member_url
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE, EtcdHealthMonitor
+from palserver.triad.etcd.member_config import build_members
+from palserver.triad.etcd.versions import explain_ed25519, read_version_output
+from palserver.triad.managed_etcd.membership import explain_orphaned_member
+from palserver.triad.managed_etcd.supervisor import _explain_exit
 from tests.support.systems import needs_linux
 
 URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
@@ -21,7 +21,7 @@ REFUSED, SILENT = EtcdError("All connection attempts failed"), EtcdError("no ans
 
 def answering(*answers):
     """Return a client whose members give these answers."""
-    etcd = Etcd(URLS, "/", timeout_s=1)
+    etcd = EtcdClient(URLS, "/", timeout_s=1)
 
     async def post(request):
         if isinstance(answer := answers[URLS.index(request.url)], EtcdError):
@@ -51,7 +51,7 @@ def answering(*answers):
 def test_the_own_member_is_found_by_its_host(members, servers, own):
     host, *others = servers.split()
     urls = [f"https://{each}:2379" for each in members.split()]
-    assert find_own_url(urls, host, others) == (own and f"https://{own}:2379")
+    assert find_local_member_url(urls, host, others) == (own and f"https://{own}:2379")
 
 
 @pytest.mark.parametrize(
@@ -63,20 +63,20 @@ def test_the_own_member_is_found_by_its_host(members, servers, own):
     ],
 )
 def test_a_member_votes_if_it_answers_a_read_in_the_cluster_of_the_triad(answer, counts):
-    vote = OwnVote(answering(answer), URLS[0])
-    assert not vote.counts
-    asyncio.run(vote.check("7", does_etcd_work=True))
-    assert vote.counts is counts
+    vote = LocalEtcdMemberMonitor(answering(answer), URLS[0])
+    assert not vote.is_voting
+    asyncio.run(vote.check("7", is_etcd_available=True))
+    assert vote.is_voting is counts
 
 
 @pytest.mark.parametrize("does_etcd_work", [True, False])
 def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, does_etcd_work):
-    vote = OwnVote(answering(REFUSED), URLS[0])
+    vote = LocalEtcdMemberMonitor(answering(REFUSED), URLS[0])
     monkeypatch.setattr(clock, "elapsed_s", lambda: 100.0)
-    asyncio.run(vote.check("7", does_etcd_work=does_etcd_work))
-    assert not vote.is_overdue
+    asyncio.run(vote.check("7", is_etcd_available=does_etcd_work))
+    assert not vote.should_warn
     monkeypatch.setattr(clock, "elapsed_s", lambda: 104.0)
-    assert vote.is_overdue is does_etcd_work
+    assert vote.should_warn is does_etcd_work
 
 
 @pytest.mark.parametrize(
@@ -89,32 +89,38 @@ def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, 
     ],
 )
 def test_the_cause_of_an_outage(own, faults, start, has_recipe):
-    health = Health(answering(own, REFUSED, SILENT))
-    health.failure, health.own_url, health.recipe = "no answer", URLS[0], TWO_LOST
-    health.member_faults = lambda: faults
-    asyncio.run(health.check(may_clean=False))
-    assert health.cause.startswith(start)
-    assert (TWO_LOST in health.cause) is has_recipe
+    health = EtcdHealthMonitor(answering(own, REFUSED, SILENT))
+    health.last_error, health.local_url, health.rebuild_advice = (
+        "no answer",
+        URLS[0],
+        REBUILD_MANAGED_ADVICE,
+    )
+    health.get_local_faults = lambda: faults
+    asyncio.run(health.check(reclaim_space=False))
+    assert health.outage_cause.startswith(start)
+    assert (REBUILD_MANAGED_ADVICE in health.outage_cause) is has_recipe
 
 
 @pytest.mark.parametrize("is_own_down", [True, False])
 def test_a_lost_quorum_is_blamed_on_the_own_member_only_while_that_is_down(is_own_down):
     leaderless = EtcdError("no leader", 14)
     members = (REFUSED, leaderless) if is_own_down else (leaderless, REFUSED)
-    health = Health(answering(*members, REFUSED))
-    health.failure, health.own_url = "no leader", URLS[0]
-    health.member_faults = lambda: ["The member has ended."]
-    asyncio.run(health.check(may_clean=False))
-    assert (health.cause == "etcd has no quorum. The member has ended.") is is_own_down
+    health = EtcdHealthMonitor(answering(*members, REFUSED))
+    health.last_error, health.local_url = "no leader", URLS[0]
+    health.get_local_faults = lambda: ["The member has ended."]
+    asyncio.run(health.check(reclaim_space=False))
+    assert (health.outage_cause == "etcd has no quorum. The member has ended.") is is_own_down
 
 
 @pytest.mark.parametrize(
     "hosts, has_recipe", [("a b c", False), ("a b d", False), ("a d e", True), ("", False)]
 )
 def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts, has_recipe):
-    members = members_of(["a", "b", "c"])
+    members = build_members(["a", "b", "c"])
     listed = [{"peerURLs": [f"https://{each}:2380"]} for each in hosts.split()] or None
-    assert (TWO_LOST in explain_lost_partners(members[0], listed, members)) is has_recipe
+    assert (
+        REBUILD_MANAGED_ADVICE in explain_orphaned_member(members[0], listed, members)
+    ) is has_recipe
 
 
 @pytest.mark.parametrize(
@@ -126,8 +132,8 @@ def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts
     ],
 )
 def test_a_member_that_ends_for_lack_of_data_gets_the_recipe(error, has_recipe):
-    cause = _find_cause(f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}')
-    assert (TWO_LOST in cause, error in cause) == (has_recipe, not has_recipe)
+    cause = _explain_exit(f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}')
+    assert (REBUILD_MANAGED_ADVICE in cause, error in cause) == (has_recipe, not has_recipe)
 
 
 @pytest.mark.parametrize(
@@ -149,4 +155,4 @@ def test_the_description_of_a_program_has_its_version_of_go(tmp_path):
     program = tmp_path / "etcd"
     program.write_text("#!/bin/sh\necho etcd Version: 3.4.16; echo Go Version: go1.13.15\n")
     program.chmod(0o755)
-    assert describe_program(program).splitlines()[1] == "Go Version: go1.13.15"
+    assert read_version_output(program).splitlines()[1] == "Go Version: go1.13.15"

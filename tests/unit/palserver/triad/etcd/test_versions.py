@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from palclient import PalError
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.etcd.health import Health
-from palserver.triad.etcd.versions import Running, advice, check_fit, warnings
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.etcd.health import EtcdHealthMonitor
+from palserver.triad.etcd.versions import ReportedVersions, advice, check_compatible, warnings
 
 
 @pytest.mark.parametrize(
@@ -37,12 +37,14 @@ def test_no_advice_skips_a_minor_version(version, wanted):
     ],
 )
 def test_which_program_may_start(own, others, cluster, wanted):
-    running = {f"lic{number}": Running(each, cluster) for number, each in enumerate(others)}
+    running = {
+        f"lic{number}": ReportedVersions(each, cluster) for number, each in enumerate(others)
+    }
     if not wanted:
-        assert check_fit(own, running) is None
+        assert check_compatible(own, running) is None
         return
     with pytest.raises(PalError, match=f"etcd {own}, they run {others[0]} at lic0") as refused:
-        check_fit(own, running)
+        check_compatible(own, running)
     assert f"release of etcd {wanted} on" in refused.value.advice
 
 
@@ -57,17 +59,17 @@ def test_a_mismatch_is_named_also_when_it_has_crashed_the_older_members():
         return {"version": members[ask.url]}
 
     async def follow():
-        etcd = Etcd(list(members), "", timeout_s=1)
+        etcd = EtcdClient(list(members), "", timeout_s=1)
         etcd.gateway = SimpleNamespace(post=post)
-        health = Health(etcd)
+        health = EtcdHealthMonitor(etcd)
         for change in (
             {},
             {"http://a:1": "3.5.30"},
             dict(zip(members, ["3.6.4", "", ""], strict=True)),
         ):
             members.update(change)
-            health.failure = "asked at once"
-            await health.check(may_clean=False)
+            health.last_error = "asked at once"
+            await health.check(reclaim_space=False)
             said.append(" ".join(health.warnings()))
 
     said = []

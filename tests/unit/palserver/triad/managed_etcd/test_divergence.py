@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from palclient.core.json_fields import MAX_TEXT
-from palserver.triad.etcd.client import Etcd, EtcdError
-from palserver.triad.etcd.member_config import members_of
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.etcd.member_config import build_members
 from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint, MemberState, have_diverged
 from palserver.triad.managed_etcd.divergence_monitor import (
@@ -18,7 +18,7 @@ from palserver.triad.managed_etcd.divergence_monitor import (
     DivergenceMonitor,
 )
 
-MEMBERS = members_of([f"lic{number}.engineering.example.com" for number in (1, 2, 3)])
+MEMBERS = build_members([f"lic{number}.engineering.example.com" for number in (1, 2, 3)])
 OWN, *PEERS = MEMBERS
 KEY_PREFIX = "/triad/checkpoints/"
 
@@ -126,7 +126,7 @@ class StubCluster:
         """Run the monitor, and return the text of its warning, if any."""
 
         async def run():
-            etcd = Etcd([member.url() for member in MEMBERS], "", timeout_s=1)
+            etcd = EtcdClient([member.url() for member in MEMBERS], "", timeout_s=1)
             etcd.gateway.post = self.post
             for _ in range(times):
                 await self.monitor.check(etcd, OWN, PEERS, None)
@@ -139,7 +139,7 @@ class StubCluster:
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     cluster = StubCluster(tmp_path)
-    monkeypatch.setattr(divergence_monitor, "ask_peer_port", cluster.ask_peer_port)
+    monkeypatch.setattr(divergence_monitor, "query_peer_port", cluster.ask_peer_port)
     monkeypatch.setattr(divergence_monitor, "MAX_HASH_INTERVAL_S", 0)
     return cluster
 

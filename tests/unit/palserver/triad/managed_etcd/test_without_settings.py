@@ -10,13 +10,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from palclient import ConfigError
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palserver.cli import main, run, service
-from palserver.config.etcd_mode import note_choice
-from palserver.config.files.tls import use_chain
+from palserver.config.etcd_mode import save_etcd_mode
+from palserver.config.files.tls import load_chain_from_memory
 from palserver.install import systemd
-from palserver.process import read_site
-from palserver.triad.etcd.key_certificates import derive
-from palserver.triad.etcd.member_config import Member, follow_members
-from palserver.triad.replication.local_copy import LocalCopy
+from palserver.process import load_server_files
+from palserver.triad.etcd.key_certificates import derive_member_credentials
+from palserver.triad.etcd.member_config import EtcdMember, reconcile_members
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from tests.support.etcd.cluster import free_port
 from tests.support.systems import needs_linux
 
@@ -51,7 +51,9 @@ class Machine:
 
     def read(self):
         """Return the files with which it would start."""
-        return read_site(run.settings_of(run.new_parser().parse_args([f"--config={self.ini}"])))
+        return load_server_files(
+            run.load_settings(run.build_parser().parse_args([f"--config={self.ini}"]))
+        )
 
 
 @pytest.fixture
@@ -70,7 +72,7 @@ def machine(tmp_path, etcd):  # noqa: ARG001
 def test_the_keys_of_the_license_stand_for_a_setting_and_certificates(machine):
     files = machine.read()
     assert files.settings.with_etcd
-    assert files.etcd_keys == tuple(each.key for each in machine.requests)
+    assert files.etcd_keys == tuple(each.public_key for each in machine.requests)
     usual, named = machine.folder.glob("request*.json")
     assert usual.read_bytes() == named.read_bytes()
 
@@ -117,18 +119,21 @@ def test_with_etcd_no_needs_another_etcd(machine):
 
 def test_a_folder_that_has_served_with_another_etcd_changes_only_when_asked(machine):
     machine.set("etcd = http://127.0.0.1:1")
-    note_choice(machine.read().settings)
+    save_etcd_mode(machine.read().settings)
     machine.set()
     with pytest.raises(ConfigError, match=r"another etcd, but etcd in palserver\.ini is missing"):
         machine.read()
     machine.set("with-etcd = yes")
-    note_choice(machine.read().settings)
+    save_etcd_mode(machine.read().settings)
     machine.set()
     assert machine.read().settings.with_etcd
 
 
 def test_a_folder_of_0_4_with_seats_needs_the_setting_or_the_data_of_a_member(machine):
-    with closing(LocalCopy(machine.state)), pytest.raises(ConfigError, match="another etcd"):
+    with (
+        closing(LocalSeatTableCopy(machine.state)),
+        pytest.raises(ConfigError, match="another etcd"),
+    ):
         machine.read()
     (machine.state / "etcd" / "lic1-2379" / "member").mkdir(parents=True)
     assert machine.read().settings.with_etcd
@@ -143,7 +148,7 @@ def test_a_service_is_told_where_etcd_is_even_before_it_grows(machine, etcd, cap
 
 
 def test_an_installation_names_the_ports_and_the_other_servers(machine, monkeypatch, capsys):
-    monkeypatch.setattr(systemd, "UNITS", machine.folder)
+    monkeypatch.setattr(systemd, "UNIT_DIR", machine.folder)
     monkeypatch.setattr(systemd, "_systemctl", Mock())
     monkeypatch.setattr(service, "_prepare_account", Mock())
     machine.set("etcd-port = 2479")
@@ -156,9 +161,9 @@ def test_an_installation_names_the_ports_and_the_other_servers(machine, monkeypa
 
 def test_a_machine_whose_key_stays_keeps_its_host_until_a_restart():
     def members(*pairs):
-        return [Member(name=host, host=host, port=2379, key=key) for host, key in pairs]
+        return [EtcdMember(name=host, host=host, port=2379, public_key=key) for host, key in pairs]
 
-    found = follow_members(members("a1", "b2", "c3"), members("B2", "C3", "d4"))
+    found = reconcile_members(members("a1", "b2", "c3"), members("B2", "C3", "d4"))
     assert found == members("b2", "c3", "d4")
 
 
@@ -169,8 +174,8 @@ def shake(client, server):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_STRICT
-        context.load_verify_locations(cadata=own.anchors.decode())
-        use_chain(context, own.chain, own.key, "it")
+        context.load_verify_locations(cadata=own.trust_anchors.decode())
+        load_chain_from_memory(context, own.chain, own.public_key, "it")
         ends.append(context.wrap_bio(*pipes, is_server, None if is_server else "lic2"))
     for end in ends * 3:
         with suppress(ssl.SSLWantReadError):
@@ -181,11 +186,13 @@ def shake(client, server):
 def test_only_the_keys_of_the_license_are_trusted_and_no_certificate_ends():
     first, second, stranger = keys = [Ed25519PrivateKey.generate() for _ in range(3)]
     public = [each.public_key().public_bytes_raw().hex() for each in keys]
-    server = derive(second, "lic2", public[:2])
-    assert shake(derive(first, "lic1", public[:2]), server) == (("DNS", "lic1"),)
+    server = derive_member_credentials(second, "lic2", public[:2])
+    assert shake(derive_member_credentials(first, "lic1", public[:2]), server) == (("DNS", "lic1"),)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake(derive(stranger, "lic1", public), server)
-    assert derive(second, "lic2", public[1::-1]).identity == server.identity
+        shake(derive_member_credentials(stranger, "lic1", public), server)
+    assert (
+        derive_member_credentials(second, "lic2", public[1::-1]).identity_pem == server.identity_pem
+    )
     assert server.key.private_bytes_raw() != second.private_bytes_raw()
     for each in server.chain:
         assert (each.not_valid_before_utc.year, each.not_valid_after_utc.year) == (1970, 9999)
