@@ -98,7 +98,7 @@ def find_local_server_line(
 def split_host_port(text: str) -> tuple[str, int | None]:
     """Read HOST or HOST:PORT.
 
-    >>> split_address("[::1]:27000"), split_address("::1"), split_address("lic1")
+    >>> split_host_port("[::1]:27000"), split_host_port("::1"), split_host_port("lic1")
     (('::1', 27000), ('::1', None), ('lic1', None))
     """
     found = re.fullmatch(r"(\[.*\]|[^:]+):([0-9]{1,5})", text)
