@@ -58,7 +58,7 @@ def _require_packages() -> None:
                 continue
             origin = spec.origin
         pytest.fail(
-            f"{origin} hides the {package} package that palclient's fixtures need. {advice}",
+            f"{origin} shadows the {package} package that palclient's fixtures need. {advice}",
             pytrace=False,
         )
 
@@ -111,8 +111,8 @@ def _restore_state(directory: str, original: str | None) -> None:
 
 def _release_unused_seats() -> None:
     # `palclient.seat` keeps a seat after its last use, and would reclaim it in the next test.
-    if shared_seat := sys.modules.get("palclient.client.shared_lease"):
-        shared_seat.release_unused_seats()
+    if shared_lease := sys.modules.get("palclient.client.shared_lease"):
+        shared_lease.release_unused_seats()
 
 
 def _get_state_location() -> str | None:
@@ -141,16 +141,16 @@ def triad(
         settings["heartbeat_s"] = option_s
         wait_scale = max(1.0, option_s / DEFAULT_HEARTBEAT_S)
     heartbeat_s = settings.get("heartbeat_s", DEFAULT_HEARTBEAT_S)
-    with _triad_cache.use(settings, wait_scale) as leftovers:
+    with _triad_cache.use(settings, wait_scale) as leak_detector:
         explain_stall = partial(
             _triad_cache.stalls.explain, float(heartbeat_s), is_from_marker=is_from_marker
         )
         # Saved for pytest_runtest_makereport, which reports failures and restores the environment.
-        vars(request.node)["fakeserver_watchers"] = leftovers, explain_stall
+        vars(request.node)["fakeserver_watchers"] = leak_detector, explain_stall
         vars(request.node)["palclient_hidden"] = hide_mismatched_variables(
-            vars(request.config)[_INHERITED_KEY], leftovers.triad, settings.get("access_key")
+            vars(request.config)[_INHERITED_KEY], leak_detector.triad, settings.get("access_key")
         )
-        yield leftovers.triad
+        yield leak_detector.triad
         _release_unused_seats()
 
 
@@ -276,8 +276,8 @@ def pytest_runtest_makereport(
 
         report.sections.append(("Journal of the triad", format_journal(triad)))
     if report.failed and (watchers := vars(item).get("fakeserver_watchers")):
-        leftovers, explain_stall = watchers
-        leftovers.on_test_failed()
+        leak_detector, explain_stall = watchers
+        leak_detector.on_test_failed()
         if advice := explain_stall():
             _add_stall_section(report, advice)
     if call.when == "teardown":

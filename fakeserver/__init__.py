@@ -34,7 +34,7 @@ __all__ = [
 
 
 def _import_name(name: str) -> Any:
-    """Import public names on first use, because a node process needs none of them."""
+    """Import a public name lazily, so that node subprocesses, which need none, start faster."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from fakeserver.backends.interpreter import require_packages

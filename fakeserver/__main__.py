@@ -27,14 +27,14 @@ from palserver.model.roles import ROLES
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line, and return the exit code."""
+    """Run a fake cluster or a single node from the command line, and return the exit code."""
     parser = _parser()
     repeated = RepeatedFlagDetector(parser)
     options = parser.parse_args(arguments)
     for flag, value in repeated.overridden():
         print(f"warning: {explain_overridden(flag, value)}", file=sys.stderr)
     try:
-        _print_notes(options)
+        _print_warnings(options)
         require_packages()
         if options.listen:
             return _run_network_node(options)
@@ -43,31 +43,31 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return EXIT_REJECTED
     except ValueError as error:
-        # Messages name the arguments of FakeTriad.
+        # Validation errors mention FakeTriad's argument names; show the flags instead.
         parser.error(re.sub(r"\b(ttl|heartbeat)_s[= ]", r"--\1 ", str(error)))
 
 
-def _print_notes(options: argparse.Namespace) -> None:
-    """Print the hosts that loopback addresses replace, and the problems of the options file."""
+def _print_warnings(options: argparse.Namespace) -> None:
+    """Warn about hosts mapped to loopback addresses, and about invalid or ignored settings."""
     if options.license or options.options:
         from fakeserver.backends.triad_config import format_loopback_notice, list_file_warnings
 
         if (
             options.license
             and not options.listen
-            and (note := format_loopback_notice(options.license))
+            and (notice := format_loopback_notice(options.license))
         ):
-            print(note, file=sys.stderr)
-        for problem in list_file_warnings(options.options, options.license):
-            print(problem, file=sys.stderr)
+            print(notice, file=sys.stderr)
+        for warning in list_file_warnings(options.options, options.license):
+            print(warning, file=sys.stderr)
 
 
 def _run_network_node(options: argparse.Namespace) -> int:
-    """Run the node of this machine's SERVER line, for the network."""
+    """Implement ``--listen``: run the node that the license file assigns to this machine."""
     from fakeserver.backends import network
 
     if not options.license:
-        raise ValueError("--listen needs --license.")
+        raise ValueError("--listen requires --license.")
     if not options.tls_ca:
         network.require_shared_secret()
     config = _load_triad_config(options)
@@ -79,7 +79,7 @@ def _run_network_node(options: argparse.Namespace) -> int:
 
 
 def _run_loopback_node(options: argparse.Namespace) -> int:
-    """Run one node. The other two are started elsewhere with the same arguments."""
+    """Implement ``--node``. The two peers are started separately, with the same arguments."""
     from fakeserver.http.ports import bind_default_port, bind_socket
 
     settings = _build_node_settings(options, _load_triad_config(options), options.node)
@@ -90,66 +90,70 @@ def _run_loopback_node(options: argparse.Namespace) -> int:
 
 
 def _run_on_socket(settings: NodeSettings, listener: socket.socket) -> int:
-    """Run a node on a bound socket, whose port may have been chosen only at bind time (T13)."""
-    here = (settings.address[0], listener.getsockname()[1])
-    triad = tuple(here if each == settings.address else each for each in settings.triad)
+    """Run a node on a bound socket, updating its settings with the port that was assigned."""
+    bound = (settings.address[0], listener.getsockname()[1])
+    triad = tuple(bound if address == settings.address else address for address in settings.triad)
     settings = replace(settings, triad=triad)
-    ready = f"{settings.role} {format_server_name(settings.address)}"
-    return run_node(settings, listener, is_child=False, ready_line=ready)
+    ready_line = f"{settings.role} {format_server_name(settings.address)}"
+    return run_node(settings, listener, is_child=False, ready_line=ready_line)
 
 
 def _load_triad_config(options: argparse.Namespace) -> TriadConfig:
-    """Return the configuration of the triad, from its license file (T12) or from ``--triad``."""
-    given = build_triad_kwargs(options)
-    folder = given.pop("state_dir")
-    del given["access_key"]
+    """Build the cluster configuration from ``--license`` or ``--triad``."""
+    kwargs = build_triad_kwargs(options)
+    state_dir = kwargs.pop("state_dir")
+    del kwargs["access_key"]
     if not options.license:
-        if not (options.triad and folder):
-            raise ValueError("--node needs --triad and --state-dir, or --license.")
-        given |= _parse_triad_flag(options.triad)
-    return build_triad_config(TriadOptions(**given, is_on_network=options.listen))
+        if not (options.triad and state_dir):
+            raise ValueError("--node requires either --license, or both --triad and --state-dir.")
+        kwargs |= _parse_triad_flag(options.triad)
+    return build_triad_config(TriadOptions(**kwargs, is_on_network=options.listen))
 
 
 def _build_node_settings(
     options: argparse.Namespace, config: TriadConfig, role: str
 ) -> NodeSettings:
-    """Return the settings of one node."""
+    """Combine the cluster configuration with one node's state directory and credentials."""
     from fakeserver.backends.credentials import build_node_credentials, with_server_key
     from fakeserver.runtime.authentication import check_certificate
 
-    triad = tuple((host, port or 0) for host, port in config.addresses)
-    cluster, folder = _resolve_cluster_and_state_dir(
-        options, list(map(format_server_name, triad)), role
+    addresses = tuple((host, port or 0) for host, port in config.addresses)
+    cluster_id, state_dir = _resolve_cluster_and_state_dir(
+        options, list(map(format_server_name, addresses)), role
     )
     settings = config.build_node_settings(
-        role=role, triad=triad, cluster=cluster, folder=str(folder)
+        role=role, triad=addresses, cluster=cluster_id, folder=str(state_dir)
     )
-    own = build_node_credentials(options.tls_cert, options.tls_key, options.tls_ca)
+    credentials = build_node_credentials(options.tls_cert, options.tls_key, options.tls_ca)
     if options.server_key is not None:
-        own = with_server_key(own, options.server_key, options.license)
-    settings = replace(settings, credentials=replace(own, access_key=options.access_key or ""))
+        credentials = with_server_key(credentials, options.server_key, options.license)
+    settings = replace(
+        settings, credentials=replace(credentials, access_key=options.access_key or "")
+    )
     check_certificate(settings)
     return settings
 
 
 def _resolve_cluster_and_state_dir(
-    options: argparse.Namespace, triad: list[str], role: str
+    options: argparse.Namespace, server_names: list[str], role: str
 ) -> tuple[str, Path]:
-    """Return the cluster id and the folder of one node."""
+    """Choose a node's cluster ID and state directory, reusing those of a previous run if any."""
     from fakeserver.backends.state_dirs import find_state_dir, record_servers
     from fakeserver.runtime.storage import read_cluster_id
     from palclient.directories import find_state_directory
 
-    servers = ",".join(sorted(triad)) if options.license else options.triad
-    # Only a new triad takes this id. A new node of an old triad adopts that of the others.
-    first = options.cluster or sha256(servers.encode("utf-8")).hexdigest()[:32]
-    folder = Path(options.state_dir or find_state_directory("fakeserver") / first / role)
+    server_list = ",".join(sorted(server_names)) if options.license else options.triad
+    # Hash the server list, so that separately started nodes agree on the ID of a new cluster. A
+    # node that joins an existing cluster adopts its peers' ID instead.
+    initial_id = options.cluster or sha256(server_list.encode("utf-8")).hexdigest()[:32]
+    state_dir = Path(options.state_dir or find_state_directory("fakeserver") / initial_id / role)
     if not (options.state_dir or options.cluster):
-        node = triad[ROLES.index(role)]
+        # Replacing a server changes the hash, so also search the other state directories.
+        local_name = server_names[ROLES.index(role)]
         license_file = str(Path(options.license).absolute()) if options.listen else None
-        folder = find_state_dir(folder, node, triad, license_file)
-        record_servers(folder, node, triad)
-    return options.cluster or read_cluster_id(folder) or first, folder
+        state_dir = find_state_dir(state_dir, local_name, server_names, license_file)
+        record_servers(state_dir, local_name, server_names)
+    return options.cluster or read_cluster_id(state_dir) or initial_id, state_dir
 
 
 def _parse_triad_flag(servername: str) -> dict[str, list[Any]]:
@@ -157,7 +161,7 @@ def _parse_triad_flag(servername: str) -> dict[str, list[Any]]:
 
     endpoints = parse_servername(servername).endpoints
     if len(endpoints) != 3 or not all(endpoint.port for endpoint in endpoints):
-        raise ValueError("--triad must name three servers, each with its port.")
+        raise ValueError("--triad must list three servers, each with a port.")
     return {
         "hosts": [endpoint.host for endpoint in endpoints],
         "ports": [endpoint.port for endpoint in endpoints],
@@ -165,19 +169,22 @@ def _parse_triad_flag(servername: str) -> dict[str, list[Any]]:
 
 
 def _run_triad(options: argparse.Namespace) -> int:
-    """Run three nodes until Ctrl-C or SIGTERM."""
+    """Run all three nodes until Ctrl-C or SIGTERM, and print the settings for their clients."""
     for name in ("triad", "hostid", "cluster", "server_key", "tls_cert", "tls_key", "tls_ca"):
         if getattr(options, name):
-            raise ValueError(f"--{name.replace('_', '-')} needs --node or --listen.")
+            raise ValueError(f"--{name.replace('_', '-')} requires --node or --listen.")
     from fakeserver.backends.fork_server import shared_fork_server
 
-    shared_fork_server()  # it starts while the other modules are imported
+    shared_fork_server()  # Let it start up while we import the remaining modules.
     from fakeserver.triad import FakeTriad
 
-    ended = SimpleQueue[None]()
-    with on_termination(lambda: ended.put(None)), FakeTriad(**build_triad_kwargs(options)) as triad:
+    stop_requests = SimpleQueue[None]()
+    with (
+        on_termination(lambda: stop_requests.put(None)),
+        FakeTriad(**build_triad_kwargs(options)) as triad,
+    ):
         print(format_client_ini(triad.servername, options), flush=True)
-        wait_for_stop(ended)
+        wait_for_stop(stop_requests)
     return 0
 
 
@@ -208,7 +215,7 @@ def _parser() -> argparse.ArgumentParser:
     node.add_argument(
         "--cluster",
         metavar="ID",
-        help="cluster ID (default: the stored ID, or the other nodes')",
+        help="cluster ID (default: the stored ID, or the ID that its peers use)",
     )
     node.add_argument(
         "--server-key",

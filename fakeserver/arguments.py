@@ -1,6 +1,6 @@
-"""Command-line arguments that describe a triad.
+"""Command-line arguments shared by ``python -m fakeserver`` and ``palclient triad``.
 
-``python -m fakeserver`` and ``palclient triad`` share them. Needs the standard library only.
+This module must not import third-party packages.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         "--feature",
         action="append",
         default=[],
-        type=_feature,
+        type=_parse_feature,
         metavar="NAME=SEATS",
         help="feature name and seat count; may be repeated",
     )
@@ -55,16 +55,21 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         help="whether a new master inherits all grants or starts empty, as in FLEXnet",
     )
     parser.add_argument(
-        "--state-dir", metavar="DIR", help="keep state and logs here (default: delete them)"
+        "--state-dir",
+        metavar="DIR",
+        help="directory for state and logs (default: a temporary directory)",
     )
     parser.add_argument(
-        "--access-key", type=_key, metavar="KEY", help="require clients to send this access key"
+        "--access-key",
+        type=_parse_access_key,
+        metavar="KEY",
+        help="require clients to send this access key",
     )
     parser.add_argument("--fsync", action="store_true", help="flush each record to disk")
 
 
 def build_triad_kwargs(options: argparse.Namespace) -> dict[str, Any]:
-    """Return the parsed arguments as keyword arguments of `fakeserver.FakeTriad`."""
+    """Convert the parsed command line to keyword arguments for `fakeserver.FakeTriad`."""
     return {
         "features": dict(options.feature),
         "license_file": options.license,
@@ -80,18 +85,20 @@ def build_triad_kwargs(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def format_client_ini(servername: str, options: argparse.Namespace) -> str:
-    """Return the lines of an INI file for the clients of the triad."""
+    """Return the INI settings with which clients can connect to the triad."""
     key = f"\n{INI_KEY}={options.access_key}" if options.access_key else ""
     return f"[Network]\nSERVERNAME={servername}{key}"
 
 
-def _key(text: str) -> str:
+def _parse_access_key(text: str) -> str:
     if not is_valid_in_header(text):
-        raise argparse.ArgumentTypeError("must be one word of ASCII letters, digits and signs")
+        raise argparse.ArgumentTypeError(
+            "must be a single word of ASCII letters, digits and punctuation"
+        )
     return text
 
 
-def _feature(text: str) -> tuple[str, int]:
+def _parse_feature(text: str) -> tuple[str, int]:
     name, _, seats = text.partition("=")
     if not name or not seats.isdecimal():
         raise argparse.ArgumentTypeError(f"must be NAME=SEATS, got {text!r}")

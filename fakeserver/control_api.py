@@ -1,8 +1,7 @@
-"""The control port: control a fake triad over HTTP, from any language.
+"""An HTTP API for controlling a fake triad from any language.
 
-See docs/reference/fault-injection.md. The port listens on the loopback interface and is separate
-from those of the nodes. It serves a web page at ``/``. Requests that other web pages trigger in a
-browser are refused, even if those pages are local.
+See docs/reference/fault-injection.md. The API has its own port on the loopback interface, and
+serves a dashboard at ``/``. Cross-origin browser requests are rejected, even from local pages.
 """
 
 from __future__ import annotations
@@ -29,15 +28,15 @@ from fakeserver.runtime.clock import wall_s
 from fakeserver.triad import FakeTriad
 from palserver.model.roles import ROLES
 
-MAX_BODY_BYTES = 64 * 1024  # a fault takes about fifty
-IDLE_TIMEOUT_S = 60.0  # idle time after which a connection is closed
-SEND_TIMEOUT_S = 5.0  # time after which a page that does not read is dropped
+MAX_BODY_BYTES = 64 * 1024  # A typical fault needs about 50 bytes.
+IDLE_TIMEOUT_S = 60.0
+SEND_TIMEOUT_S = 5.0  # Disconnects dashboards that stop reading events.
 LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "[::1]"})
 PROCESS_ACTIONS = ("kill", "stop", "restart", "pause", "resume")
 
 
 class ControlRefused(Exception):
-    """A request that cannot be executed. ``status`` is the HTTP status."""
+    """A control request was rejected. ``status`` is the HTTP status code."""
 
     def __init__(self, status: int, detail: str) -> None:
         super().__init__(detail)
@@ -59,6 +58,7 @@ class Control:
     """
 
     def __init__(self, triad: FakeTriad, *, port: int = 0) -> None:
+        """Bind the control API's port. The server thread starts in ``__enter__``."""
         self.acts = ControlActions(triad)
         self._updates = DashboardBroadcaster(triad)
         try:
@@ -106,17 +106,20 @@ class Control:
 
 
 class ControlActions:
-    """Executes control requests, given by method and path, one at a time."""
+    """Routes control API requests to the triad, and executes them one at a time."""
 
     def __init__(self, triad: FakeTriad) -> None:
         self._triad = triad
         self._lock = threading.Lock()
 
     def answer(self, method: str, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        """Execute a request, and return the body of the reply. Raises ControlRefused."""
+        """Execute a control API request and return the response body.
+
+        Failures are raised as ControlRefused, with the appropriate HTTP status.
+        """
         parts = [unquote(part) for part in path.strip("/").split("/")]
         if parts[0] != "control":
-            detail = f"There is nothing at {path!r:.200}; everything is below /control."
+            detail = f"The path {path!r:.200} was not found. All API paths start with /control."
             raise ControlRefused(404, detail)
         with self._lock:
             try:
@@ -129,11 +132,12 @@ class ControlActions:
                 raise ControlRefused(409, str(error)) from error
 
     def _dispatch(self, method: str, *parts: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        """Route a control API request. Cluster-wide actions return the cluster's new state."""
         match method, *parts:
             case _, "nodes", role, *rest if role in ROLES:
                 return self._dispatch_node(method, self._triad.node(role), rest, body)
-            case "GET", *what:
-                return self._dispatch_get(what, body)
+            case "GET", *resource:
+                return self._dispatch_get(resource, body)
             case "POST", "reset":
                 self._triad.reset()
             case "POST", "reread":
@@ -141,6 +145,7 @@ class ControlActions:
             case "POST", "heal":
                 self._triad.heal()
             case "PUT", "faults", name:
+                # Inject the fault on every node.
                 self._triad.play(name, **body)
             case "DELETE", "faults", name:
                 for node in self._triad.nodes:
@@ -152,11 +157,12 @@ class ControlActions:
         return self._describe_triad()
 
     def _dispatch_get(self, parts: list[str], body: Mapping[str, Any]) -> dict[str, Any]:
+        """Serve the read-only endpoints directly under ``/control``."""
         match parts:
             case []:
                 return self._describe_triad()
             case ["journal"]:
-                return {"journal": [asdict(each) for each in self._triad.journal]}
+                return {"journal": [asdict(entry) for entry in self._triad.journal]}
             case ["report"]:
                 return {"report": list(self._triad.report())}
             case ["faults"]:
@@ -169,9 +175,10 @@ class ControlActions:
                 raise _not_found_error("GET", parts)
 
     def _dispatch_node(
-        self, method: str, node: FakeNode, rest: list[str], body: Mapping[str, Any]
+        self, method: str, node: FakeNode, subpath: list[str], body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        match method, *rest:
+        """Route a request under ``/control/nodes/ROLE``. Actions return the node's new state."""
+        match method, *subpath:
             case ("GET",):
                 pass
             case "GET", "log":
@@ -183,17 +190,17 @@ class ControlActions:
             case "PUT", "isolated":
                 self._triad.isolate(node.role)
             case "DELETE", "faults":
-                node.heal()
+                node.heal()  # Clear all faults.
             case "GET", "holders":
                 return read_holders_page(
                     self._triad, body.get("feature", ""), body.get("after", "")
                 )
             case "PUT", "faults", name:
-                node.play(name, **body)
+                node.play(name, **body)  # Inject the fault.
             case "DELETE", "faults", name:
                 node.heal(name, body.get("target", ""))
             case _:
-                detail = f"A node has no {method} {'/'.join(rest)}".rstrip()
+                detail = f"Unknown node endpoint: {method} {'/'.join(subpath)}".rstrip()
                 raise ControlRefused(404, f"{detail}.")
         return _describe_node(node)
 
@@ -203,7 +210,9 @@ class ControlActions:
             return
         one_way = body.get("one_way", False)
         if not isinstance(one_way, bool) or set(body) - {"one_way"}:
-            raise ControlRefused(400, "A link takes one member, 'one_way', true or false.")
+            raise ControlRefused(
+                400, "The only link setting is 'one_way', which must be a boolean."
+            )
         self._triad.partition(a, b, one_way=one_way)
 
     def _describe_triad(self) -> dict[str, Any]:
@@ -212,36 +221,37 @@ class ControlActions:
 
 
 def _not_found_error(method: str, parts: Sequence[str]) -> ControlRefused:
-    return ControlRefused(404, f"There is no {method} /control/{'/'.join(parts)}.")
+    return ControlRefused(404, f"Unknown endpoint: {method} /control/{'/'.join(parts)}.")
 
 
 def _describe_node(node: FakeNode) -> dict[str, Any]:
-    asked_s = wall_s()
-    return describe_node(node, node.inside("/v1/status"), requested_at_s=asked_s)
+    requested_at_s = wall_s()
+    return describe_node(node, node.inside("/v1/status"), requested_at_s=requested_at_s)
 
 
 class ControlRequestHandler(BaseHTTPRequestHandler):
-    """One connection to the control port."""
+    """Handles one HTTP connection to the control API."""
 
     timeout = IDLE_TIMEOUT_S
     protocol_version = "HTTP/1.1"
 
     def __init__(
-        self, acts: ControlActions, updates: DashboardBroadcaster, *arguments: Any
+        self, actions: ControlActions, updates: DashboardBroadcaster, *arguments: Any
     ) -> None:
-        self._actions = acts
+        self._actions = actions
         self._updates = updates
         super().__init__(*arguments)
 
     def log_message(self, *_arguments: object) -> None:
-        """Write no log: the journal records what was done."""
+        """Disable the access log, since the journal already records each action."""
 
     def handle(self) -> None:
-        """Serve the connection until a side closes it, or does not read."""
+        """Serve the connection until it is closed or times out."""
         with suppress(ConnectionError):
             super().handle()
 
     def _handle_request(self) -> None:
+        """Serve the dashboard, its event stream or an API call. Errors are sent as JSON."""
         try:
             _check_origin(self.headers, is_page=self.path == "/")
             if (self.command, self.path) == ("GET", "/"):
@@ -250,18 +260,18 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
                 self._stream_events()
             else:
                 path, _, query = self.path.partition("?")
-                reply = self._actions.answer(
+                response = self._actions.answer(
                     self.command, path, {**_read_json_body(self), **dict(parse_qsl(query))}
                 )
-                self._respond(200, "application/json", _encode_json(reply))
-        except ControlRefused as refused:
-            self.close_connection = True  # its body may not have been read
-            problem = {"status": refused.status, "detail": str(refused)}
-            self._respond(refused.status, "application/problem+json", _encode_json(problem))
+                self._respond(200, "application/json", _encode_json(response))
+        except ControlRefused as error:
+            self.close_connection = True  # The request body may still be unread.
+            problem = {"status": error.status, "detail": str(error)}
+            self._respond(error.status, "application/problem+json", _encode_json(problem))
 
-    def _respond(self, status: int, kind: str, content: bytes) -> None:
+    def _respond(self, status: int, content_type: str, content: bytes) -> None:
         self.send_response(status)
-        self.send_header("Content-Type", kind)
+        self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(content)))
         if self.close_connection:
             self.send_header("Connection", "close")
@@ -275,10 +285,10 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
         self.end_headers()
 
     def _stream_events(self) -> None:
-        """Send server-sent events until the page is closed, or does not read them."""
+        """Stream server-sent events to a dashboard until it disconnects or stops reading."""
         with self._updates.subscribe() as stream:
             if stream is None:
-                raise ControlRefused(503, "Too many pages are open. Close one.")
+                raise ControlRefused(503, "Too many dashboards are open. Close one and try again.")
             self.close_connection = True
             self.connection.settimeout(SEND_TIMEOUT_S)
             self.send_response(200)
@@ -292,29 +302,29 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = _handle_request  # noqa: N815
 
 
-def _encode_json(reply: Mapping[str, Any]) -> bytes:
-    return json.dumps(reply, default=str).encode("ascii") + b"\n"
+def _encode_json(body: Mapping[str, Any]) -> bytes:
+    return json.dumps(body, default=str).encode("ascii") + b"\n"
 
 
 def _check_origin(headers: Message, *, is_page: bool) -> None:
-    """Raise ControlRefused for the requests of web pages other than our own.
+    """Reject requests from other websites, to prevent CSRF and DNS rebinding.
 
-    A browser names the page in ``Origin``, except when it only loads something. Then it says in
-    ``Sec-Fetch-Site`` whose page it is; any site may link to our page.
+    Browsers omit ``Origin`` when they only load a resource, so check ``Sec-Fetch-Site`` too. The
+    dashboard itself (``is_page``) is exempt from that check, so that any site can link to it.
     """
     host = headers.get("Host", "")
-    name = host.rpartition(":")[0] or host
-    site = "none" if is_page else headers.get("Sec-Fetch-Site", "none")
+    hostname = host.rpartition(":")[0] or host
+    fetch_site = "none" if is_page else headers.get("Sec-Fetch-Site", "none")
     if (
-        name.lower() not in LOOPBACK_HOSTS
+        hostname.lower() not in LOOPBACK_HOSTS
         or headers.get("Origin", f"http://{host}") != f"http://{host}"
-        or site not in {"none", "same-origin"}
+        or fetch_site not in {"none", "same-origin"}
     ):
-        raise ControlRefused(403, "The control port refuses other web pages and other hosts.")
+        raise ControlRefused(403, "The control API only accepts same-origin requests to localhost.")
 
 
 def _read_json_body(request: BaseHTTPRequestHandler) -> dict[str, Any]:
-    """Return the JSON object in the body, or an empty one. Raises ControlRefused."""
+    """Parse a size-limited request body as a JSON object. An empty body is treated as ``{}``."""
     length = request.headers.get("Content-Length", "0")
     if (
         not length.isascii()
@@ -327,7 +337,7 @@ def _read_json_body(request: BaseHTTPRequestHandler) -> dict[str, Any]:
     try:
         body = json.loads(content or b"{}")
     except (ValueError, RecursionError) as error:
-        raise ControlRefused(400, f"The body is not JSON: {error}.") from error
+        raise ControlRefused(400, f"The body is not valid JSON: {error}.") from error
     if not isinstance(body, dict):
         raise ControlRefused(400, "The body is not a JSON object.")
     return body

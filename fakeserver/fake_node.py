@@ -24,11 +24,9 @@ from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
 from palserver.model.addresses import format_server_name
 
-REQUEST_TIMEOUT_S = 2.0  # a node that is not frozen answers within a millisecond
-POLL_INTERVAL_S = 0.005  # an eightieth of the default failover time
-SETTLE_POLL_TIMEOUT_S = (
-    0.05  # A command may wait this long for a node to settle; others wait for it.
-)
+REQUEST_TIMEOUT_S = 2.0  # Unless it is frozen, a node responds within a millisecond.
+POLL_INTERVAL_S = 0.005  # The default failover time is 0.4 s.
+SETTLE_POLL_TIMEOUT_S = 0.05  # Short, because "settle" blocks the node's other commands.
 
 
 class _DefaultTimeout(float):
@@ -59,12 +57,13 @@ class FakeNode(FaultMethods):
         note: Callable[[Entry], object],
         credentials: TriadCredentials,
     ) -> None:
+        """Wrap a node's process. ``note`` logs test actions, such as a kill, to the journal."""
         self._process = process
         self._append_to_journal = note
         self._credentials = credentials
         self._faults: tuple[Fault, ...] = ()
         self._is_stopping = False
-        self._wait_scale = 1.0
+        self._wait_scale = 1.0  # Multiplies default timeouts, for slow machines.
         self.role = process.settings.role
         self.host, self.port = process.settings.address
 
@@ -98,7 +97,7 @@ class FakeNode(FaultMethods):
         status = self.inside("/v1/status")
         if status is None:
             return "frozen" if self._process.is_running and not self._is_stopping else "down"
-        return str(status.get("state", "down"))  # a node that is about to end reports no state
+        return str(status.get("state", "down"))  # An exiting node reports no state.
 
     @property
     def is_master(self) -> bool:
@@ -135,16 +134,18 @@ class FakeNode(FaultMethods):
         """Send a GET request and return its JSON body, or None after ``timeout`` seconds."""
         if not self._process.is_running or self._process.is_paused:
             return None
-        context = create_peer_tls_context(self._process.settings)
-        key = self._process.settings.credentials.access_key
+        tls_context = create_peer_tls_context(self._process.settings)
+        access_key = self._process.settings.credentials.access_key
         connection = (
             http.client.HTTPConnection(self.host, self.port, timeout=timeout)
-            if context is None
-            else http.client.HTTPSConnection(self.host, self.port, timeout=timeout, context=context)
+            if tls_context is None
+            else http.client.HTTPSConnection(
+                self.host, self.port, timeout=timeout, context=tls_context
+            )
         )
         try:
             connection.request(
-                "GET", path, headers={"Authorization": f"Bearer {key}"} if key else {}
+                "GET", path, headers={"Authorization": f"Bearer {access_key}"} if access_key else {}
             )
             body: dict[str, Any] = json.loads(connection.getresponse().read())
         except (OSError, ValueError, http.client.HTTPException):
@@ -163,20 +164,27 @@ class FakeNode(FaultMethods):
     def looking_inside(
         self, path: str, *, as_owner: bool = False, timeout: float = COMMAND_TIMEOUT_S
     ) -> Callable[[], dict[str, Any] | None]:
-        """Start ``inside`` without waiting. Return a function that waits for the result."""
+        """Start a GET request that bypasses injected faults, without waiting for the response.
+
+        This is the non-blocking form of ``inside``. It returns a function that waits for the body,
+        which is None if the node is down or frozen. With ``as_owner``, the body always includes
+        checkout IDs, which are hidden from clients.
+        """
         if not as_owner and not self._faults and not self._process.is_in_process:
+            # There is nothing to bypass, so plain HTTP will do.
             return partial(self.get, path, timeout=min(timeout, REQUEST_TIMEOUT_S))
         if not self._process.is_running or self._process.is_paused:
             return lambda: None
         try:
-            number = self._process.send("look", path=path)
-        except FakeTriadError:  # the node has ended
+            # Send the request as a command, since faults do not affect commands.
+            command_id = self._process.send("look", path=path)
+        except FakeTriadError:  # The node has exited.
             return lambda: None
 
         def receive() -> dict[str, Any] | None:
-            with suppress(FakeTriadError):  # as above
-                reply = self._process.receive(number, timeout_s=timeout)
-                return cast("dict[str, Any] | None", reply["body"])
+            with suppress(FakeTriadError):
+                response = self._process.receive(command_id, timeout_s=timeout)
+                return cast("dict[str, Any] | None", response["body"])
             return None
 
         return receive
@@ -188,7 +196,7 @@ class FakeNode(FaultMethods):
     def report(self) -> tuple[dict[str, Any], ...]:
         """Return the node's report log since its first start, one object per line.
 
-        It contains what the node did for clients while it was master.
+        It records the checkouts, check-ins and denials that the node handled as the master.
         """
         return read_report(self.folder)
 
@@ -201,7 +209,7 @@ class FakeNode(FaultMethods):
         """Return the node's own journal entries since its first start."""
         return read_entries(self.folder, node=self.role)
 
-    # --- its process ------------------------------------------------------------------------------
+    # --- process control --------------------------------------------------------------------------
 
     def kill(self) -> None:
         """Send SIGKILL. The port refuses connections until ``restart``."""
@@ -229,7 +237,9 @@ class FakeNode(FaultMethods):
             self.kill()
         elif self._process.is_running:
             self.stop()
-        self._faults = tuple(each for each in self._faults if not each.behavior().ends_with_process)
+        self._faults = tuple(
+            fault for fault in self._faults if not fault.behavior().ends_with_process
+        )
         self._process.launch(self._faults)
         self._process.wait_ready()
 
@@ -242,11 +252,12 @@ class FakeNode(FaultMethods):
         """Resume a frozen process (SIGCONT). It first executes any pending commands."""
         if not self._process.is_paused:
             return
-        numbers = [self._process.send("heal")]
-        numbers += [self._process.send("play", fault=to_json(each)) for each in self._faults]
+        # The test may have changed the faults during the freeze, so clear and reinject them.
+        command_ids = [self._process.send("heal")]
+        command_ids += [self._process.send("play", fault=to_json(fault)) for fault in self._faults]
         self._process.resume()
-        for number in numbers:
-            self._process.receive(number)
+        for command_id in command_ids:
+            self._process.receive(command_id)
         self._record_event("resumed")
 
     def reread(self) -> None:
@@ -265,7 +276,7 @@ class FakeNode(FaultMethods):
         deadline = now_s() + timeout
         while self._process.is_running:
             if now_s() > deadline:
-                raise FakeTriadError(f"The {self.role} still runs after {timeout:g} s.")
+                raise FakeTriadError(f"The {self.role} is still running after {timeout:g} s.")
             time.sleep(POLL_INTERVAL_S)
 
     # --- faults -----------------------------------------------------------------------------------
@@ -276,15 +287,16 @@ class FakeNode(FaultMethods):
 
     def add(self, new: Fault) -> None:
         """Inject a fault, replacing any active fault of the same kind."""
-        # The round trip validates a fault that ``read_fault`` did not create.
+        # Validate the settings by converting the fault to JSON and back.
         new = catalog.from_json(to_json(catalog.with_default_id(new, str(uuid.uuid4()))))
         self._credentials.issue_for_fault(self._process.settings, new.behavior())
-        before, self._faults = self._faults, catalog.with_fault(self._faults, new)
+        previous_faults, self._faults = self._faults, catalog.with_fault(self._faults, new)
         try:
+            # A stopped or frozen node receives its faults when it runs again.
             if self._process.is_running and not self._process.is_paused:
                 self._process.execute("play", fault=to_json(new))
         except (ValueError, NotImplementedError):
-            self._faults = before
+            self._faults = previous_faults
             raise
         self._record_event(new.name, to_json(new)["settings"])
 
@@ -301,7 +313,7 @@ class FakeNode(FaultMethods):
         self._record_event("healed", {"fault": name} if name else {})
 
     def forget_faults(self) -> None:
-        """Forget all faults before a reset, and resume a frozen process."""
+        """Discard all faults in preparation for a reset, and resume a frozen process."""
         self._faults = ()
         self.resume()
 
@@ -310,11 +322,11 @@ class FakeNode(FaultMethods):
 
 
 def find_newest_master(statuses: dict[FakeNode, Any]) -> FakeNode | None:
-    """Return the serving node. If two nodes claim to serve, return the one in the higher term."""
+    """Return the master, if any. If two nodes claim to be master, the higher term wins."""
     serving = [node for node, status in statuses.items() if is_serving(status or {})]
     return max(serving, key=lambda node: statuses[node]["term"], default=None)
 
 
 def is_serving(status: dict[str, Any]) -> bool:
-    """Whether a status is that of a serving node."""
+    """Return whether a status response comes from a master that has a quorum."""
     return status.get("state") == "master" and status.get("quorum") is True

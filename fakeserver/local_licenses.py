@@ -42,17 +42,18 @@ class LocalLicenses:
         patch: Callable[[object, str, object], None],
         publisher: SigningKey | None = None,
     ) -> None:
+        """Set up a test signing key, and ``patch`` the client's clock for `move_clock`."""
         self.path, self.trial_path = folder / "license.lic", folder / "trial.lic"
         self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
-        self._clock_offset_s, true_clock = 0.0, wall_clock.read_clock
-        patch(wall_clock, "read_clock", lambda: true_clock() + self._clock_offset_s)
+        self._clock_offset_s, real_clock = 0.0, wall_clock.read_clock
+        patch(wall_clock, "read_clock", lambda: real_clock() + self._clock_offset_s)
 
     @property
     def arguments(self) -> dict[str, Any]:
         """Keyword arguments for ``checkout``, including ``trial_file`` once it is written."""
-        shipped = {"trial_file": self.trial_path} if self.trial_path.exists() else {}
-        return {"license_file": self.path, "publisher_keys": self.publisher_keys, **shipped}
+        trial = {"trial_file": self.trial_path} if self.trial_path.exists() else {}
+        return {"license_file": self.path, "publisher_keys": self.publisher_keys, **trial}
 
     def write(self, feature: str, *, other_machine: bool = False, **terms: Any) -> Path:
         """Write a license for this computer or another; ``terms`` are passed to ``Feature``."""
@@ -67,9 +68,9 @@ class LocalLicenses:
         return self._write_license(Feature(feature, trial_days=days, **terms), None, path)
 
     def issue(self, feature: str, *, days: int | None = None, **terms: Any) -> str:
-        """Return the text of a license for this computer, as a shop does. Writes no file.
+        """Return the text of a license for this computer, without writing a file.
 
-        With ``days``, its last day is that many days after the simulated date.
+        With ``days``, the license is valid until that many days after the simulated date.
         """
         if days is not None:
             terms["expires"] = read_today() + timedelta(days)
@@ -77,40 +78,48 @@ class LocalLicenses:
         return issue_on(None, self.key, vendor="test", features=features, hostid=computer_id())
 
     def move_clock(self, *, days: float) -> None:
-        """Move this process's date forward, or backward with a negative value.
+        """Move this process's date forward, or backward with a negative value, to test expiry.
 
-        If this takes an active lease past the end of its node-locked license or borrowing period,
-        that source has expired when the call returns. A lease on a node-locked license has also
-        switched to its next source, which may block on a request.
+        A node-locked license or borrowed seat that runs out as a result has expired when the call
+        returns. A lease on such a license has also switched to its next license source, which may
+        block on a request.
         """
         self._clock_offset_s += days * 86_400
         sessions = [
-            each for each in process_exit.list_seat_owners() if isinstance(each, ClusterSession)
+            owner for owner in process_exit.list_seat_owners() if isinstance(owner, ClusterSession)
         ]
-        uses = [(each, use) for each in sessions for use in each.leases.list_offline_leases()]
-        for session, use in uses:
-            if not session.is_inherited and use.record.is_valid(monotonic()):
-                _fast_forward_lease(session, use, days * 86_400)
+        offline_leases = [
+            (session, lease)
+            for session in sessions
+            for lease in session.leases.list_offline_leases()
+        ]
+        for session, lease in offline_leases:
+            # Skip expired leases, and sessions inherited from a parent process.
+            if not session.is_inherited and lease.record.is_valid(monotonic()):
+                _fast_forward_lease(session, lease, days * 86_400)
 
     def _write_license(self, feature: Feature, hostid: str | None, path: Path) -> Path:
-        # Without a day of issue, since a test may move the clock to before today.
+        # Omit the issue date, because a test may move the clock into the past.
         text = issue_on(None, self.key, vendor="test", features=[feature], hostid=hostid)
         path.write_text(text, encoding="utf-8")
         return path
 
 
-def _fast_forward_lease(session: ClusterSession, use: OfflineLease, seconds: float) -> None:
-    """Bring the end of a lease nearer, which counts its time on a clock that no date changes."""
-    record = use.record
+def _fast_forward_lease(session: ClusterSession, lease: OfflineLease, seconds: float) -> None:
+    """Simulate the passage of ``seconds`` for a lease that is held without a server.
+
+    Leases expire by the monotonic clock, so patching the date alone would not affect them.
+    """
+    record = lease.record
     if record.grant.is_local and record.reacquire and not record.is_valid(monotonic() + seconds):
-        # In real time the lease would have looked for a seat just before its end.
+        # Just before a node-locked license expires, a real client looks for another license.
         with suppress(PalError):
-            choice = LicenseSourceRefresher(
+            refresher = LicenseSourceRefresher(
                 record, CheckoutTimeouts(timeout_s=SOURCE_SWITCH_TIMEOUT_S), None
             )
-            run(choice.flow(), session.transport)
+            run(refresher.flow(), session.transport)
     with session.leases.lock:
-        if session.leases.get_offline_lease(record.id) is use:
+        if session.leases.get_offline_lease(record.id) is lease:  # It has not switched licenses.
             session.leases.shorten(record, seconds)
     session.leases.update_states(monotonic())
     session.leases.wake()

@@ -1,7 +1,7 @@
-"""A triad's serving master as a function, for programs that mock HTTP.
+"""An in-memory triad behind a request handler, for tests that mock HTTP.
 
-The three nodes are those of `FakeTriad`, without processes, sockets, files or a clock. A message
-between them arrives at once. Time passes only until the primary serves, so no lease expires.
+It runs the same node logic as `FakeTriad`, without processes, sockets, files or a real clock. Peer
+messages arrive instantly. Time stops once the primary is elected, so leases never expire.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ from palserver.model.roles import Role
 from palserver.wire import codec
 
 DEFAULT_SERVERNAME = "27000@lic1,27000@lic2,27000@lic3"
-EPOCH_S = 1767225600.0  # 2026-01-01, so that replies do not depend on the day
-MAX_ELECTION_TICKS = 1_000  # ticks until all nodes know the master; it takes about ten
+EPOCH_S = 1767225600.0  # 2026-01-01. A fixed date keeps responses deterministic.
+MAX_ELECTION_TICKS = 1_000  # An election takes about ten.
 
 
 def answer(
@@ -60,39 +60,47 @@ def answer(
     Raises:
         ValueError: An argument is out of range, or ``servers`` is not a valid SERVERNAME.
     """
-    # Here, so that the package can be imported where h11 is missing.
-
     check_ttl(ttl_s, DEFAULT_HEARTBEAT_S)
-    named = parse_servername(servers or DEFAULT_SERVERNAME)
-    if not named.is_triad:
-        raise ValueError(f"servers must name three servers, got {servers!r}.")
-    triad = _InMemoryTriad(tuple(map(str, named.endpoints)), validate_features(features), ttl_s)
-    # Never opened: they only decode requests and encode replies.
-    decoders = {role: HttpServer(_MockRequestHandler(triad, role)) for role in Role}
-    standbys = tuple(zip(Role, named.endpoints, strict=True))[1:] if servers else ()
+    servername = parse_servername(servers or DEFAULT_SERVERNAME)
+    if not servername.is_triad:
+        raise ValueError(f"servers must list three servers, got {servers!r}.")
+    triad = _InMemoryTriad(
+        tuple(map(str, servername.endpoints)), validate_features(features), ttl_s
+    )
+    # These servers never listen. They only decode requests and encode responses.
+    http_servers = {role: HttpServer(_MockRequestHandler(triad, role)) for role in Role}
+    standbys = tuple(zip(Role, servername.endpoints, strict=True))[1:] if servers else ()
     # The nodes are not thread-safe, and clients call a blocking transport on several threads.
     lock = threading.Lock()
 
     def respond(request: httpx.Request) -> httpx.Response:
+        """Route a mocked request to the node at its URL, which defaults to the master."""
         host, port = request.url.host, request.url.port
-        asked = next(
-            (role for role, at in standbys if (at.host.lower(), at.port or port) == (host, port)),
+        target = next(
+            (
+                role
+                for role, endpoint in standbys
+                if (endpoint.host.lower(), endpoint.port or port) == (host, port)
+            ),
             Role.PRIMARY,
         )
-        replies: list[codec.Reply] = []
+        responses: list[codec.Reply] = []
         with lock:
-            decoders[asked].handle_request(_convert_request(request), replies.append)
-        [reply] = replies
-        content = b"" if request.method == "HEAD" else reply.body
-        return _get_response_class(request)(reply.status, headers=reply.headers, content=content)
+            http_servers[target].handle_request(_convert_request(request), responses.append)
+        [response] = responses
+        content = b"" if request.method == "HEAD" else response.body
+        return _get_response_class(request)(
+            response.status, headers=response.headers, content=content
+        )
 
     return respond
 
 
 class _InMemoryTriad:
-    """Three nodes that settled on the primary as master; since then their clock stands still."""
+    """Three node state machines whose clock stops once the primary is elected master."""
 
     def __init__(self, names: tuple[str, ...], features: Mapping[str, int], ttl_s: float) -> None:
+        """Create three nodes, and advance a simulated clock until they agree on a master."""
         self._now = 0.0
         self._nodes = {
             role: NodeStateMachine(
@@ -114,71 +122,74 @@ class _InMemoryTriad:
         for _ in range(MAX_ELECTION_TICKS):
             if all(node.is_settled(self._now) for node in self._nodes.values()):
                 return
+            # Jump to the next timer of any node.
             role = min(Role, key=lambda role: self._nodes[role].wake_at)
             self._now = max(self._now, self._nodes[role].wake_at)
             self.handle(role, Tick())
-        raise RuntimeError("No node serves; this is a defect of the fake server.")
+        raise RuntimeError("No master was elected. This is a bug in fakeserver.")
 
     def handle(self, role: Role, event: Event) -> list[Answer]:
-        """Pass an event to a node, and all messages that follow. Return the answers to clients."""
-        answers: list[Answer] = []
+        """Deliver an event to a node, and return the resulting responses to clients.
+
+        This stands in for the network: messages between nodes are relayed until none are left.
+        """
+        responses: list[Answer] = []
         events = deque([(role, event)])
         while events:
             role, event = events.popleft()
             for effect in self._nodes[role].handle(event, self._now):
                 if isinstance(effect, Answer):
-                    answers.append(effect)
+                    responses.append(effect)
                 elif isinstance(effect, PeerSend):
                     events.append((effect.to, PeerCall(token=0, message=effect.message)))
                 elif isinstance(effect, PeerAnswer) and isinstance(event, PeerCall):
                     events.append((event.message.sender, PeerReply(message=effect.message)))
-        return answers
+        return responses
 
 
 class _MockRequestHandler:
-    """Passes the requests of an ``HttpServer`` to one node."""
+    """Connects an ``HttpServer`` to one node of an in-memory triad."""
 
     def __init__(self, triad: _InMemoryTriad, role: Role) -> None:
         self._triad = triad
         self._role = role
 
     def submit(self, call: ClientCall, respond: Respond) -> None:
-        """Answer a client's request before returning, so that there is nothing to cancel."""
+        """Respond to a client synchronously, so there is never anything to cancel."""
         respond(self._execute(call))
 
     def handle_peer_request(self, message: Message) -> NoReturn:
-        """Refuse messages from outside: the other nodes are inside."""
-        raise codec.Refused(f"A mock takes no {message.kind} message.", status=404)
+        """Reject peer messages over HTTP, since the nodes communicate in memory."""
+        raise codec.Refused(f"The mock does not accept {message.kind} messages.", status=404)
 
     def node_info(self) -> dict[str, object]:
-        """Return the members that every reply contains."""
+        """Return the fields that identify this node in every response."""
         return extract_node_info(self._execute(ClientCall(request=Status())).body)
 
     def _execute(self, call: ClientCall) -> Answer:
-        # A standby refuses at once instead of parking the request, since no other master follows.
-        asked = ClientCall(token=0, request=call.request)
-        [answered] = self._triad.handle(self._role, asked)
-        return answered
+        # Disable long polling: a standby would wait for a failover that never happens.
+        immediate_call = ClientCall(token=0, request=call.request)
+        [response] = self._triad.handle(self._role, immediate_call)
+        return response
 
 
 def _convert_request(request: httpx.Request) -> HttpRequest:
-
     headers = [(name.lower(), value) for name, value in request.headers.raw]
     return HttpRequest(
         method=request.method,
         path=decode_target(request.url.raw_path),
-        # The mock answers for every host.
+        # Drop the Host header, so that any host name is accepted.
         headers=tuple(field for field in headers if field[0] != b"host"),
         body=request.read(),
     )
 
 
 def _get_response_class(request: httpx.Request) -> type[httpx.Response]:
-    """Return the response class of the library that the request is from."""
+    """Return the ``Response`` class of httpx or httpx2, whichever created the request."""
     httpx2 = sys.modules.get("httpx2")
     if httpx2 is not None and isinstance(request, httpx2.Request):
-        response: type[httpx.Response] = httpx2.Response
-        return response
+        response_class: type[httpx.Response] = httpx2.Response
+        return response_class
     import httpx
 
     return httpx.Response

@@ -78,7 +78,7 @@ class FakeTriad:
         FakeTriadError: the SERVER lines of a license file do not define a triad.
 
     Entering the block starts the nodes and blocks until they all respond, but does not wait for a
-    master. If a node refuses to start, this raises FakeTriadError with the node's own message.
+    master. If a node fails to start, this raises FakeTriadError with the node's own message.
     Leaving the block kills all processes, even frozen ones.
     """
 
@@ -104,7 +104,9 @@ class FakeTriad:
         access_key: str | None = None,
     ) -> None:
         if access_key is not None and not is_valid_in_header(access_key):
-            raise ValueError("access_key must be one word of ASCII letters, digits and signs.")
+            raise ValueError(
+                "access_key must be a single word of ASCII letters, digits and punctuation."
+            )
         self._access_key = access_key or ""
         self._config = build_triad_config(
             TriadOptions(
@@ -126,21 +128,21 @@ class FakeTriad:
         )
         self._initial_roles = _validate_start_roles(start)
         self._nodes: tuple[FakeNode, ...] = ()
-        self._control_entries: list[Entry] = []
+        self._control_entries: list[Entry] = []  # Journal entries for the test's own actions.
         self._last_reset_s = LONG_AGO
         self._launcher: TriadLauncher | None = None
         self._finalizer: weakref.finalize[..., FakeTriad] | None = None
 
     def __enter__(self) -> Self:
+        """Start the nodes and wait until they respond. Clean up if any of them fails."""
         if self._nodes:
-            raise FakeTriadError("This triad was already started; create another.")
+            raise FakeTriadError("This triad has already been started. Create a new FakeTriad.")
         self._launcher = launcher = self._create_launcher(self._config, access_key=self._access_key)
-        self._finalizer = weakref.finalize(
-            self, launcher.close
-        )  # also called when the program exits
+        # Also kill the nodes on garbage collection and at interpreter exit.
+        self._finalizer = weakref.finalize(self, launcher.close)
         self._nodes = tuple(
-            FakeNode(each, self._control_entries.append, launcher.credentials)
-            for each in launcher.processes
+            FakeNode(process, self._control_entries.append, launcher.credentials)
+            for process in launcher.processes
         )
         try:
             launcher.start(self._initial_roles)
@@ -166,7 +168,9 @@ class FakeTriad:
     def nodes(self) -> tuple[FakeNode, FakeNode, FakeNode]:
         """Primary, secondary and tertiary."""
         if not self._nodes:
-            raise FakeTriadError("This triad is not started; write `with FakeTriad() as triad:`.")
+            raise FakeTriadError(
+                "This triad has not been started. Use `with FakeTriad() as triad:`."
+            )
         primary, secondary, tertiary = self._nodes
         return primary, secondary, tertiary
 
@@ -217,21 +221,21 @@ class FakeTriad:
     @property
     def journal(self) -> Journal:
         """Return the events of the triad in order, since the last ``reset``."""
-        parts = [*(node.entries() for node in self.nodes), self._control_entries]
+        logs = [*(node.entries() for node in self.nodes), self._control_entries]
         return merge_journals(
-            [entry for entry in part if entry.at_s >= self._last_reset_s] for part in parts
+            [entry for entry in log if entry.at_s >= self._last_reset_s] for log in logs
         )
 
     def follow(self) -> LogFollower:
         """Return a reader of the journal and the report logs, starting at their latest entries."""
-        folders = {node.role: node.folder for node in self.nodes}
-        return LogFollower(folders, self._control_entries, lambda: self._last_reset_s)
+        state_dirs = {node.role: node.folder for node in self.nodes}
+        return LogFollower(state_dirs, self._control_entries, lambda: self._last_reset_s)
 
     def report(self) -> tuple[dict[str, Any], ...]:
         """Return the merged report logs of all masters since the last ``reset``."""
         lines = [line for node in self.nodes for line in node.report()]
-        new = [line for line in lines if line["at_s"] >= self._last_reset_s]
-        return tuple(sorted(new, key=lambda line: line["at_s"]))
+        since_reset = [line for line in lines if line["at_s"] >= self._last_reset_s]
+        return tuple(sorted(since_reset, key=lambda line: line["at_s"]))
 
     def status(self) -> dict[str, dict[str, Any]]:
         """Return each node's response to ``GET /v1/status``, by role.
@@ -253,10 +257,11 @@ class FakeTriad:
         while "next" in page:
             page = self.usage_page(page["next"])
             for pool in page["features"]:
-                known = usage["features"][-1]
-                if pool["feature"] == known["feature"]:
-                    for part in ("holders", "lingering", "queue"):
-                        known[part] += pool[part]
+                last_pool = usage["features"][-1]
+                # A feature's lists may continue from the previous page.
+                if pool["feature"] == last_pool["feature"]:
+                    for key in ("holders", "lingering", "queue"):
+                        last_pool[key] += pool[key]
                 else:
                     usage["features"].append(pool)
         return {name: value for name, value in usage.items() if name != "next"}
@@ -266,20 +271,20 @@ class FakeTriad:
         master = self._find_master()
         page = None if master is None else master.inside(f"/v1/usage?after={after}", as_owner=True)
         if page is None or "features" not in page:
-            raise NotServing(f"No node serves: {self._format_node_states()}.")
+            raise NotServing(f"The triad has no master: {self._format_node_states()}.")
         return page
 
     def node(self, role: str) -> FakeNode:
         """Return the node with this role. Raises ValueError if there is no such role."""
         if role not in ROLES:
-            raise ValueError(f"There is no {role!r:.60} in a triad; there are {', '.join(ROLES)}.")
+            raise ValueError(f"Unknown role {role!r:.60}. The valid roles are {', '.join(ROLES)}.")
         return self.nodes[ROLES.index(role)]
 
     def partition(self, a: str, b: str, *, one_way: bool = False) -> None:
         """Cut the link between two nodes; with ``one_way``, only from ``a`` to ``b``."""
         first, second = self.node(a), self.node(b)
         if a == b:
-            raise ValueError(f"A link has two ends, got {a!r} twice.")
+            raise ValueError(f"A partition requires two different nodes, got {a!r} twice.")
         first.add(Partition(peer=b, inward=not one_way))
         second.add(Partition(peer=a, outward=not one_way))
 
@@ -290,9 +295,9 @@ class FakeTriad:
 
     def isolate(self, role: str) -> None:
         """Disconnect a node from both of its peers. Clients can still reach it."""
-        for other in ROLES:
-            if other != role:
-                self.partition(role, other)
+        for peer in ROLES:
+            if peer != role:
+                self.partition(role, peer)
 
     def fill(self, feature: str) -> None:
         """Take all free seats of a feature, and keep them across failovers until ``heal``."""
@@ -314,10 +319,10 @@ class FakeTriad:
             node.heal()
 
     def reset(self) -> None:
-        """Clear all faults, seats and journal entries, reusing the running processes.
+        """Clear all faults, seats and journal entries, which is faster than starting a new triad.
 
-        The cluster keeps its ID and moves to a higher term. Any nodes in ``start`` that are down
-        are restarted. Blocks until there is a master.
+        The cluster keeps its ID and moves to a higher election term. Nodes listed in the
+        constructor's ``start`` are restarted if they are down. Blocks until there is a master.
         """
         assert self._launcher is not None
         for node in self.nodes:
@@ -335,15 +340,17 @@ class FakeTriad:
 
     def write_ini(self, path: str | os.PathLike[str]) -> Path:
         """Write an INI file with this triad's SERVERNAME and TLS settings."""
-        written = Path(path)
+        ini_path = Path(path)
         tls = f"TLS=yes\nCAFILE={self.ca_file}\n" if self.ca_file else ""
         key = f"{INI_KEY}={self._access_key}\n" if self._access_key else ""
-        written.write_text(f"[Network]\nSERVERNAME={self.servername}\n{tls}{key}", encoding="utf-8")
-        return written
+        ini_path.write_text(
+            f"[Network]\nSERVERNAME={self.servername}\n{tls}{key}", encoding="utf-8"
+        )
+        return ini_path
 
     def write_license(self, path: str | os.PathLike[str]) -> Path:
         """Write a license file for this triad, with three SERVER lines and signed features."""
-        written, text = Path(path), self._config.license_text
+        license_path, text = Path(path), self._config.license_text
         if text is None:
             from fakeserver.model.license_files import generate_license
 
@@ -351,12 +358,12 @@ class FakeTriad:
             text = generate_license(
                 addresses, self._config.features, primary_is_master=self._config.primary_is_master
             )
-        written.write_text(text, encoding="utf-8", newline="")
-        return written
+        license_path.write_text(text, encoding="utf-8", newline="")
+        return license_path
 
     def wait_for_master(self, timeout: float = DEFAULT_TIMEOUT_S) -> FakeNode:
         """Wait for a master and return it. Raises NotServing after ``timeout`` seconds."""
-        return self._poll_for_master(self._find_master, timeout, "No node serves")
+        return self._poll_for_master(self._find_master, timeout, "The triad has no master")
 
     def wait_until_serving(self, timeout: float = DEFAULT_TIMEOUT_S) -> FakeNode:
         """Block until there is a master and all other running nodes follow it. Return the master.
@@ -364,35 +371,41 @@ class FakeTriad:
         The triad can then survive the loss of a node. Raises NotServing if this does not happen
         within ``timeout`` seconds.
         """
-        failure = "No node serves with all running nodes following it"
-        return self._poll_for_master(self._find_stable_master, timeout, failure, settled=True)
+        message = "The running nodes have not agreed on a master"
+        return self._poll_for_master(
+            self._find_stable_master, timeout, message, wait_for_standbys=True
+        )
 
     def _poll_for_master(
         self,
-        find: Callable[[], FakeNode | None],
+        find_master: Callable[[], FakeNode | None],
         timeout: float,
-        failure: str,
+        message: str,
         *,
-        settled: bool = False,
+        wait_for_standbys: bool = False,
     ) -> FakeNode:
-        """Poll until ``find`` returns a node. With ``settled``, all nodes must serve or follow."""
+        """Poll until ``find_master`` returns a node, or raise NotServing on timeout.
+
+        With ``wait_for_standbys``, each attempt first gives the nodes a moment to complete an
+        election.
+        """
         timeout = resolve_timeout_s(timeout, self.primary)
         deadline = now_s() + timeout
         while True:
-            if settled and self._launcher is not None and self.is_open:
+            if wait_for_standbys and self._launcher is not None and self.is_open:
                 self._launcher.wait_settled(min(SETTLE_POLL_TIMEOUT_S, max(timeout, 0.0)))
-            master = find()
+            master = find_master()
             if master is not None:
                 return master
             if now_s() > deadline:
-                raise NotServing(f"{failure} after {timeout:g} s: {self._format_node_states()}.")
+                raise NotServing(f"{message} after {timeout:g} s: {self._format_node_states()}.")
             time.sleep(POLL_INTERVAL_S)
 
     def _find_master(self) -> FakeNode | None:
         return find_newest_master({node: node.inside("/v1/status") for node in self.nodes[:2]})
 
     def _find_stable_master(self) -> FakeNode | None:
-        """Return the serving node if all others that run follow it, in the same term."""
+        """Return the master if every other responsive node is its standby in the same term."""
         requests = [(node, node.looking_inside("/v1/status")) for node in self.nodes]
         statuses = {node: status for node, find in requests if "state" in (status := find() or {})}
         masters = [node for node, status in statuses.items() if is_serving(status)]
@@ -404,7 +417,8 @@ class FakeTriad:
     def _format_node_states(self) -> str:
         states = [(node, node.last_words and f" ({node.last_words})") for node in self.nodes]
         return ", ".join(
-            f"{node.role} ({node.endpoint}) is {node.state}{why}" for node, why in states
+            f"{node.role} ({node.endpoint}) is {node.state}{exit_reason}"
+            for node, exit_reason in states
         )
 
 
@@ -412,6 +426,6 @@ def _validate_start_roles(start: Sequence[str]) -> tuple[str, ...]:
     unknown = [role for role in start if role not in ROLES]
     if unknown or len(set(start)) != len(start):
         raise ValueError(
-            f"start must name roles of {', '.join(ROLES)}, each once at most, not {tuple(start)!r}."
+            f"start must be a list of distinct roles ({', '.join(ROLES)}), got {tuple(start)!r}."
         )
     return tuple(start)

@@ -1,4 +1,4 @@
-"""How many seats a triad can hold in the memory of this machine."""
+"""Check that a triad's seats fit in this machine's memory."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ SEAT_BYTES = 3 * 1024
 
 
 def describe_memory_shortage(seats: int) -> str:
-    """Return a message if this many held seats do not fit in memory, else an empty string."""
-    most = read_memory_bytes() // SEAT_BYTES
-    if seats <= most:
+    """Return an explanation if this many seats would not fit in memory, or an empty string."""
+    limit = read_memory_bytes() // SEAT_BYTES
+    if seats <= limit:
         return ""
-    return f"{seats} seats; the memory of this machine holds {most} at most, at 3 KiB each"
+    return (
+        f"{seats} seats do not fit in this machine's memory (the limit is {limit}, at 3 KiB each)"
+    )

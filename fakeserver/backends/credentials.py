@@ -1,4 +1,4 @@
-"""Create the keys and certificates of a triad for tests."""
+"""Create the shared secret, signing keys and TLS certificates of a fake triad."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ if TYPE_CHECKING:
 
     from palclient.licenses.file.signing import SigningKey
 
-SECRET_VARIABLE = "FAKESERVER_SECRET"
+SECRET_VARIABLE = "FAKESERVER_SECRET"  # noqa: S105 - an environment variable's name
 MIN_SECRET_LENGTH = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TriadCredentials:
-    """The credentials of three nodes, and what their clients need to check them.
+    """The credentials of the three nodes, and what clients need to verify them.
 
     Attributes:
-        nodes: in role order.
-        publisher: the key of the test publisher; None without signatures.
-        ca_file: the certificate of the test authority; None without TLS.
-        authority: the test authority; None without TLS.
-        license_until: returns the signed license for an expiry date; None without signatures.
+        nodes: each node's credentials, in role order.
+        publisher: the key that signs test licenses; None if signing is disabled.
+        ca_file: the test CA's certificate; None without TLS.
+        authority: the test CA; None without TLS.
+        issue_license: returns a license with the given expiry date; None if signing is disabled.
     """
 
     nodes: tuple[NodeCredentials, ...]
@@ -48,7 +48,7 @@ class TriadCredentials:
 
     @property
     def publisher_keys(self) -> tuple[str, ...]:
-        """The public key of the test publisher; none without signatures."""
+        """The test publisher's public key, or an empty tuple if signing is disabled."""
         return () if self.publisher is None else (self.publisher.public.hex(),)
 
     def issue_for_fault(self, settings: NodeSettings, behavior: Behavior) -> None:
@@ -59,12 +59,12 @@ class TriadCredentials:
             fault_credential_path(settings, signing).write_text(text, "utf-8")
         if self.authority and tls and tls.is_enabled:
             issuer = self.authority if tls.is_trusted else _create_ca()
-            issued = issuer.issue_cert(tls.host or settings.address[0], not_after=tls.not_after)
-            _write_certificate(issued, fault_credential_path(settings, tls))
+            leaf = issuer.issue_cert(tls.host or settings.address[0], not_after=tls.not_after)
+            _write_certificate(leaf, fault_credential_path(settings, tls))
 
 
 def generate_credentials(
-    folder: Path,
+    directory: Path,
     hosts: Sequence[str],
     *,
     features: Mapping[str, int],
@@ -73,18 +73,18 @@ def generate_credentials(
     license_files: Collection[str] = (),
     access_key: str = "",
 ) -> TriadCredentials:
-    """Create the secret of a triad, and keys and certificates if requested."""
+    """Generate a triad's shared secret and, if requested, its signing keys and certificates."""
     secret = secrets.token_hex(16)
     keys: tuple[str, ...] = ("", "", "")
-    license_until = publisher = None
+    issue_license = publisher = None
     if is_signed:
-        keys, license_until, publisher = _generate_signing_keys(features, license_files)
-    license_text = license_until("permanent") if license_until else ""
+        keys, issue_license, publisher = _generate_signing_keys(features, license_files)
+    license_text = issue_license("permanent") if issue_license else ""
     certificates: tuple[str, ...] = ("", "", "")
     authority = ca_file = None
     if has_tls:
         authority = _create_ca()
-        ca_file, certificates = _issue_certificates(authority, folder, hosts)
+        ca_file, certificates = _issue_certificates(authority, directory, hosts)
     return TriadCredentials(
         nodes=tuple(
             NodeCredentials(
@@ -100,49 +100,49 @@ def generate_credentials(
         publisher=publisher,
         ca_file=ca_file,
         authority=authority,
-        issue_license=license_until,
+        issue_license=issue_license,
     )
 
 
 def load_shared_secret() -> str:
-    """Return the secret of nodes that are started one by one.
+    """Return the secret with which individually started nodes authenticate each other.
 
-    It is in ``FAKESERVER_SECRET``, else in a file of the user, which the first node creates. Fake
-    nodes listen on the loopback interface only, so all nodes of a triad are on one machine.
+    It comes from ``FAKESERVER_SECRET``, or else from a per-user file that the first node creates.
+    The file is enough for nodes on the loopback interface, which share one machine.
 
     Raises:
         FakeTriadError: The secret is too short, or the file cannot be written.
     """
-    given = os.environ.get(SECRET_VARIABLE)
-    if given is None:
+    secret = os.environ.get(SECRET_VARIABLE)
+    if secret is None:
         from palclient.directories import find_state_directory
 
         path = find_state_directory("fakeserver") / "secret"
         try:
-            given = _read_or_create_secret(path).strip()
+            secret = _read_or_create_secret(path).strip()
         except OSError as error:
             raise FakeTriadError(
-                f"The secret of the nodes cannot be kept in {path}: {error.strerror}. Set"
-                f" {SECRET_VARIABLE} to the same text for all three nodes."
+                f"Cannot store the shared secret in {path}: {error.strerror}. Set"
+                f" {SECRET_VARIABLE} to the same value for all three nodes."
             ) from error
-        where = str(path)
+        source = str(path)
     else:
-        where = SECRET_VARIABLE
-    if len(given) < MIN_SECRET_LENGTH or not given.isascii() or not given.isprintable():
+        source = SECRET_VARIABLE
+    if len(secret) < MIN_SECRET_LENGTH or not secret.isascii() or not secret.isprintable():
         raise FakeTriadError(
-            f"The secret in {where} must have at least {MIN_SECRET_LENGTH} printable ASCII"
+            f"The secret in {source} must have at least {MIN_SECRET_LENGTH} printable ASCII"
             " characters."
         )
-    return given
+    return secret
 
 
 def build_node_credentials(certificate: str, key_file: str, ca_file: str) -> NodeCredentials:
-    """Return the credentials of a node that is started alone.
+    """Build the credentials of an individually started node from its TLS flags.
 
-    With certificates the nodes need no secret, but one that is set is still used.
+    Nodes with certificates do not need a shared secret, but still use one if it is set.
 
     Raises:
-        ValueError: Certificate and authority are not given together.
+        ValueError: TLS is only partially configured.
         FakeTriadError: See ``load_shared_secret``.
     """
     if not (certificate and ca_file) and (certificate or key_file or ca_file):
@@ -153,73 +153,83 @@ def build_node_credentials(certificate: str, key_file: str, ca_file: str) -> Nod
 
 
 def with_server_key(
-    own: NodeCredentials, key_file: str, license_file: str | None
+    credentials: NodeCredentials, key_file: str, license_file: str | None
 ) -> NodeCredentials:
-    """Return the credentials of a node that signs its replies (K1).
+    """Add the key for signing responses to ``credentials``, with the license that authorizes it.
 
     Raises:
         ValueError: There is no license file.
-        FakeTriadError: The key cannot be read, or no client would accept it.
+        FakeTriadError: The key cannot be read, or the license does not list it.
     """
     from palclient.licenses.file.reader import read_license_file
     from palclient.licenses.file.signing import read_key
 
     if not license_file:
-        raise ValueError("--server-key needs --license.")
+        raise ValueError("--server-key requires --license.")
     try:
         key = read_key(key_file)
     except ConfigError as error:
         raise FakeTriadError(str(error)) from error
-    read = read_license_file(license_file)
-    if all(server.key != key.public.hex() for server in read.servers):
+    parsed = read_license_file(license_file)
+    if all(server.key != key.public.hex() for server in parsed.servers):
         raise FakeTriadError(
-            f"{key_file}: no SERVER line of {license_file} has KEY={key.public.hex()}. Use the key"
-            " that the license was written for, or send this public key to the publisher."
+            f"{key_file}: no SERVER line in {license_file} has KEY={key.public.hex()}. Use the key"
+            " that the license was issued for, or send this public key to the publisher."
         )
-    return replace(own, signing_key=key.private.private_bytes_raw().hex(), license_text=read.text)
+    return replace(
+        credentials, signing_key=key.private.private_bytes_raw().hex(), license_text=parsed.text
+    )
 
 
 def _read_or_create_secret(path: Path) -> str:
-    """Return the content of the file, which only its owner can read; create it if missing."""
+    """Read the secret file, first creating it with owner-only permissions if it is missing."""
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
-        new = path.with_name(f"{path.name}.{secrets.token_hex(8)}")
-        with open(new, "x", opener=open_private) as file:
+        temp_path = path.with_name(f"{path.name}.{secrets.token_hex(8)}")
+        with open(temp_path, "x", opener=open_private) as file:
             file.write(secrets.token_hex(16))
-        # Another node may have been quicker. A link never replaces its file.
+        # Unlike a rename, a hard link fails if another node has created the file first.
         with suppress(FileExistsError):
-            os.link(new, path)
-        new.unlink()
+            os.link(temp_path, path)
+        temp_path.unlink()
     return path.read_text("ascii", "replace")
 
 
 def _generate_signing_keys(
     features: Mapping[str, int], license_files: Collection[str]
 ) -> tuple[tuple[str, ...], Callable[[str], str], SigningKey]:
-    """Return the private keys of the nodes, ``license_until``, and the publisher's key."""
+    """Generate the keys for a test cluster that signs its responses.
+
+    Returns each node's private key, a function that issues a license for those keys with a given
+    expiry date, and the publisher key that signs the license.
+    """
     from fakeserver.model.license_files import format_license
     from palclient.licenses.file.reader import read_license_file
     from palclient.licenses.file.signing import new_key
     from palserver.licensing.rules.pool_lines import build_pool_lines
 
-    publisher, servers = new_key(), [new_key() for _ in Role]
-    lines = [
+    publisher_key, node_keys = new_key(), [new_key() for _ in Role]
+    server_lines = [
         f"SERVER {role} ID={number} KEY={key.public.hex()}"
-        for number, (role, key) in enumerate(zip(Role, servers, strict=True), start=1)
+        for number, (role, key) in enumerate(zip(Role, node_keys, strict=True), start=1)
     ]
-    private = tuple(key.private.private_bytes_raw().hex() for key in servers)
-    terms = {
+    private_keys = tuple(key.private.private_bytes_raw().hex() for key in node_keys)
+    # Carry over the expiry dates and vendor strings from the user's license files.
+    feature_lines = {
         format_test_license_line(name, line)
         for path in license_files
         for name, pool in build_pool_lines(read_license_file(path), strict=False).items()
         for line in pool
     }
 
-    def license_until(expiry: str) -> str:
-        more = sorted(terms) if expiry == "permanent" else ()
-        return format_license(lines, features, publisher, "999.0", expiry, extra_lines=more)
+    def issue_license(expiry: str) -> str:
+        # Omit those lines when a test asks for an expired license.
+        extra_lines = sorted(feature_lines) if expiry == "permanent" else ()
+        return format_license(
+            server_lines, features, publisher_key, "999.0", expiry, extra_lines=extra_lines
+        )
 
-    return private, license_until, publisher
+    return private_keys, issue_license, publisher_key
 
 
 def _create_ca() -> trustme.CA:
@@ -227,20 +237,20 @@ def _create_ca() -> trustme.CA:
         import trustme
     except ImportError as error:
         raise FakeTriadError(
-            "FakeTriad(tls=True) needs the package trustme. Run: pip install trustme"
+            "FakeTriad(tls=True) requires the trustme package. Run: pip install trustme"
         ) from error
     return trustme.CA()
 
 
 def _issue_certificates(
-    authority: trustme.CA, folder: Path, hosts: Sequence[str]
+    authority: trustme.CA, directory: Path, hosts: Sequence[str]
 ) -> tuple[Path, tuple[str, ...]]:
-    """Write the certificates of the authority and of each node; return the paths."""
-    ca_file = folder / "ca.pem"
+    """Write the CA certificate and one TLS certificate per node, and return their paths."""
+    ca_file = directory / "ca.pem"
     authority.cert_pem.write_to_path(ca_file)
     paths = []
     for role, host in zip(Role, hosts, strict=True):
-        path = folder / f"{role}.pem"
+        path = directory / f"{role}.pem"
         _write_certificate(authority.issue_cert(host, "localhost"), path)
         paths.append(str(path))
     return ca_file, tuple(paths)

@@ -1,7 +1,7 @@
-"""Start node processes by forking them from a fork server (Linux only).
+"""Start node processes quickly by forking them from a fork server (Linux only).
 
-The fork server is started with the first triad, serves all triads of this process, and ends with
-it. Its code is in ``fork_server_main``. Other systems start each node as a new process.
+The server, ``fork_server_main``, starts with the first triad, is shared by all triads of this
+process, and exits with it. Other platforms start a new interpreter for each node.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ BOOTSTRAP_CODE = (
     "import sys; sys.path[:] = {path!r}; from fakeserver.backends.fork_server_main import main;"
     " main({owner})"
 )
-RESPONSE_TIMEOUT_S = 20.0  # the first reply comes after all imports
-KILLED_EXIT_CODE = -9  # the exit code of a node that ended with its fork server
+RESPONSE_TIMEOUT_S = 20.0  # The first response has to wait for all imports.
+KILLED_EXIT_CODE = -9  # Reported for a node that died with its fork server.
 
 
 class ForkServerError(Exception):
-    """The fork server has ended, does not reply, or cannot fork."""
+    """The fork server has exited, is not responding, or cannot fork."""
 
 
 class ForkServer:
-    """The client side of the fork server. Thread-safe, but not for use in a fork."""
+    """The client side of the fork server. Thread-safe, but not fork-safe."""
 
     def __init__(self) -> None:
-        """Start the fork server. Raises OSError if that fails."""
+        """Start the fork server, with a control socket as its stdin. Raises OSError on failure."""
         python = find_interpreter()
         self._lock = threading.Lock()
-        self._control, theirs = socket.socketpair()
+        self._control, child_socket = socket.socketpair()
         self._control.settimeout(RESPONSE_TIMEOUT_S)
         command = [
             python,
@@ -53,7 +53,7 @@ class ForkServer:
         try:
             self._process = subprocess.Popen(
                 command,
-                stdin=theirs.fileno(),
+                stdin=child_socket.fileno(),
                 stdout=nothing,
                 stderr=nothing,
                 cwd="/",
@@ -64,68 +64,70 @@ class ForkServer:
             self._control.close()
             raise
         finally:
-            theirs.close()
+            child_socket.close()
         self.pid = self._process.pid
-        # Also called when the program exits.
+        # A finalizer, so that the server is also killed at interpreter exit.
         self.close = weakref.finalize(self, _kill_server, self._control, self._process, os.getpid())
 
     @property
     def is_alive(self) -> bool:
-        """Whether nodes can be forked. False in a fork of this process, which is not the parent."""
+        """Whether the server can fork nodes. Always False in a forked copy of this process."""
         return self.close.alive and self._process.poll() is None
 
     def spawn(self, stderr: int, listener: int) -> ForkedProcess:
-        """Fork a node process, which waits for its settings.
+        """Fork a node process with pipes for stdin and stdout. It then waits for its settings.
 
         Raises:
-            ForkServerGone: the fork server has ended or cannot fork.
+            ForkServerError: the fork server has exited or cannot fork.
             OSError: this process cannot open more files.
         """
-        with ExitStack() as theirs, ExitStack() as ours:
+        # Always close the child's ends of the pipes, but close ours only on failure.
+        with ExitStack() as child_ends, ExitStack() as parent_ends:
             stdin, stdin_writer = os.pipe()
-            theirs.callback(os.close, stdin)
-            commands = ours.enter_context(open(stdin_writer, "wb"))
+            child_ends.callback(os.close, stdin)
+            commands = parent_ends.enter_context(open(stdin_writer, "wb"))
             stdout_reader, stdout = os.pipe()
-            theirs.callback(os.close, stdout)
-            replies = ours.enter_context(open(stdout_reader, "rb"))
+            child_ends.callback(os.close, stdout)
+            responses = parent_ends.enter_context(open(stdout_reader, "rb"))
             pid = self.request({"do": "fork"}, (stdin, stdout, stderr, listener))["pid"]
-            node = ForkedProcess(self, pid, stdin=commands, stdout=replies)
-            ours.pop_all()
+            node = ForkedProcess(self, pid, stdin=commands, stdout=responses)
+            parent_ends.pop_all()
         return node
 
     def request(
         self, request: dict[str, object], descriptors: Sequence[int] = ()
     ) -> dict[str, Any]:
-        """Send a request and return the reply. Raises ForkServerGone."""
+        """Send a request to the fork server and return its response. Raises ForkServerError."""
         with self._lock:
             try:
-                answer = self._exchange(json.dumps(request).encode() + b"\n", descriptors)
-            except BaseException as error:  # includes KeyboardInterrupt
-                # An interrupted exchange cannot be resumed: the next request would get this reply.
+                response = self._exchange(json.dumps(request).encode() + b"\n", descriptors)
+            except BaseException as error:  # Includes KeyboardInterrupt.
+                # Shut the server down, or the next request would receive this one's response.
                 self.close()
                 if isinstance(error, OSError):
                     raise ForkServerError from error
                 raise
-        result: dict[str, Any] = json.loads(answer)
+        result: dict[str, Any] = json.loads(response)
         if "error" in result:
             raise ForkServerError(result["error"])
         return result
 
     def _exchange(self, line: bytes, descriptors: Sequence[int]) -> bytes:
+        """Send one line and any file descriptors to the fork server, and read one line back."""
         if sys.platform == "linux":
             sent = socket.send_fds(self._control, [line], descriptors)
             self._control.sendall(line[sent:])
-        answer = b""
-        while not answer.endswith(b"\n"):
+        response = b""
+        while not response.endswith(b"\n"):
             chunk = self._control.recv(4096)
             if not chunk:
                 raise ForkServerError
-            answer += chunk
-        return answer
+            response += chunk
+        return response
 
 
 class ForkedProcess:
-    """A forked node process, with the methods of ``subprocess.Popen`` that are used here."""
+    """A child of the fork server, with a subset of the ``subprocess.Popen`` interface."""
 
     _pidfd: int
 
@@ -137,11 +139,11 @@ class ForkedProcess:
         self._server = server
         self._lock = threading.Lock()
         if sys.platform == "linux":
-            self._pidfd = os.pidfd_open(pid)  # not reaped yet, so the process id is still valid
+            self._pidfd = os.pidfd_open(pid)  # The PID is valid until we reap the process.
         weakref.finalize(self, os.close, self._pidfd)
 
     def poll(self) -> int | None:
-        """Return the exit code, or None while the process runs."""
+        """Return the exit code, or None if the process is still running."""
         with self._lock:
             if self.returncode is None and self._wait_for_exit(0):
                 try:
@@ -161,26 +163,26 @@ class ForkedProcess:
             raise subprocess.TimeoutExpired("a node", timeout)
         return code
 
-    def _wait_for_exit(self, limit_s: float) -> bool:
+    def _wait_for_exit(self, timeout_s: float) -> bool:
         if sys.platform == "linux":
-            end = select.poll()  # one for each call, because several threads may wait
-            end.register(self._pidfd, select.POLLIN)
-            if not end.poll(limit_s * 1000):
+            poller = select.poll()  # Not shared, because several threads may be waiting.
+            poller.register(self._pidfd, select.POLLIN)
+            if not poller.poll(timeout_s * 1000):
                 return False
         return True
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal, unless the process has ended."""
+    def send_signal(self, signum: int) -> None:
+        """Send a signal, unless the process has exited."""
         if self.poll() is None and sys.platform == "linux":
-            with suppress(ProcessLookupError):  # it has just ended
-                signal.pidfd_send_signal(self._pidfd, number)
+            with suppress(ProcessLookupError):  # It has just exited.
+                signal.pidfd_send_signal(self._pidfd, signum)
 
     def kill(self) -> None:
         """Send SIGKILL."""
         self.send_signal(-KILLED_EXIT_CODE)
 
     def poll_state_change(self, flag: int) -> bool:
-        """Whether the process has stopped (WSTOPPED), continued (WCONTINUED) or ended."""
+        """Return whether the process has stopped (WSTOPPED), continued (WCONTINUED) or exited."""
         try:
             return self.returncode is not None or bool(
                 self._server.request({"do": "changed", "pid": self.pid, "flag": flag})["changed"]
@@ -190,7 +192,7 @@ class ForkedProcess:
 
 
 def shared_fork_server() -> ForkServer | None:
-    """Return the fork server of this process, or None if it cannot have one."""
+    """Return this process's fork server, starting it if needed, or None if it is unavailable."""
     if sys.platform == "linux" and _has_pidfd():
         with _get_process_lock(os.getpid()), suppress(OSError):
             if not _start_fork_server(os.geteuid()).is_alive:
@@ -201,12 +203,13 @@ def shared_fork_server() -> ForkServer | None:
 
 @cache
 def _start_fork_server(_user: int) -> ForkServer:
-    """Start one fork server for each user id: a process cannot kill those of another user."""
+    """Start one fork server per user ID, since we cannot kill another user's processes."""
     return ForkServer()
 
 
 @cache
 def _get_process_lock(_pid: int) -> threading.Lock:
+    """Return one lock per PID, because a lock inherited through a fork may be held forever."""
     return threading.Lock()
 
 
@@ -220,9 +223,9 @@ def _has_pidfd() -> bool:
     return False
 
 
-def _kill_server(control: socket.socket, process: subprocess.Popen[bytes], owner: int) -> None:
-    """Kill the fork server, and its nodes with it. Does nothing in a fork of this process."""
-    if os.getpid() == owner:
-        process.kill()  # a fork may hold a copy of ``control``, so closing it is not enough
+def _kill_server(control: socket.socket, process: subprocess.Popen[bytes], owner_pid: int) -> None:
+    """Kill the fork server and its nodes, unless we are only a forked copy of its owner."""
+    if os.getpid() == owner_pid:
+        process.kill()  # Closing ``control`` is not enough, since a fork may hold a copy.
         process.wait()
     control.close()

@@ -1,9 +1,9 @@
-"""The fork server: a process with one thread and all imports done, which forks the nodes.
+"""The fork server: a single-threaded process that preloads a node's modules and forks nodes.
 
-Importing the modules of a node takes a quarter of a second, a fork takes a few milliseconds. The
-user's own process is never forked, because it may have threads, locks and a GPU.
+The imports take 250 ms, whereas a fork takes a few milliseconds. The user's process is never
+forked, because it may have threads, locks or a GPU context.
 
-``fork_server.ForkServer`` is the client. Requests and replies are lines of JSON.
+``fork_server.ForkServer`` is the client. Requests and responses are JSON lines.
 """
 
 from __future__ import annotations
@@ -26,91 +26,92 @@ from fakeserver.runtime.main import STDIN, run_child
 from fakeserver.runtime.parent_link import load_prctl
 
 CHUNK_BYTES = 65536
-DESCRIPTORS_PER_FORK = 4  # for each fork: stdin, stdout, stderr, listening socket
+DESCRIPTORS_PER_FORK = 4  # stdin, stdout, stderr and the listening socket
 
 if sys.platform == "linux":
 
     def main(owner_pid: int) -> NoReturn:
-        """Serve the parent until it ends or disconnects. All nodes end with this process."""
+        """Run the fork server. All nodes are killed when it exits."""
         try:
             _serve(owner_pid)
         finally:
-            os._exit(0)  # there is nothing to clean up
+            os._exit(0)  # There is nothing to clean up.
 
     def _serve(owner_pid: int) -> None:
+        """Handle the parent's requests to fork and wait for nodes, until the parent is gone."""
         control = socket.socket(fileno=os.dup(STDIN))
-        owner = os.pidfd_open(owner_pid)
+        parent_pidfd = os.pidfd_open(owner_pid)
         if os.getppid() != owner_pid:
-            return  # the parent has ended, and its process id may have been reused
-        # If the parent ignores SIGCHLD, exit codes of children would be lost.
+            return  # The parent has already exited, and its PID may have been reused.
+        # If we inherited SIG_IGN for SIGCHLD, our children's exit codes would be lost.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         load_prctl()
         gc.collect()
-        gc.freeze()  # avoids a copy of all objects by the first collection in each node
-        while (request := _next_request(control, owner)) is not None:
+        gc.freeze()  # Keeps the children's garbage collection from copying shared memory pages.
+        while (request := _read_request(control, parent_pidfd)) is not None:
             message, descriptors = request
             try:
-                answer = (
-                    _fork(descriptors, [control.fileno(), owner])
+                response = (
+                    _fork(descriptors, [control.fileno(), parent_pidfd])
                     if message["do"] == "fork"
-                    else _answer(message)
+                    else _wait_for_child(message)
                 )
             except OSError as error:
                 # Out of memory, or an unknown child. The client handles the error.
-                answer = {"error": str(error)}
-            control.sendall(json.dumps(answer).encode() + b"\n")
+                response = {"error": str(error)}
+            control.sendall(json.dumps(response).encode() + b"\n")
 
-    def _next_request(
-        control: socket.socket, owner: int
+    def _read_request(
+        control: socket.socket, parent_pidfd: int
     ) -> tuple[dict[str, Any], list[int]] | None:
-        """Return the next request and its file descriptors, or None if the client is gone."""
+        """Read a JSON line and the file descriptors sent with it; None if the parent is gone."""
         line, descriptors = b"", list[int]()
         while not line.endswith(b"\n"):
-            readable, _, _ = select.select([control.fileno(), owner], [], [])
-            if owner in readable:
+            readable, _, _ = select.select([control.fileno(), parent_pidfd], [], [])
+            if parent_pidfd in readable:
                 return None
-            chunk, more, _, _ = socket.recv_fds(control, CHUNK_BYTES, DESCRIPTORS_PER_FORK)
+            chunk, received_fds, _, _ = socket.recv_fds(control, CHUNK_BYTES, DESCRIPTORS_PER_FORK)
             if not chunk:
                 return None
             line += chunk
-            descriptors += more
+            descriptors += received_fds
         return json.loads(line), descriptors
 
-    def _fork(descriptors: list[int], own: list[int]) -> dict[str, object]:
-        """Fork a node process, and return its process id."""
+    def _fork(descriptors: list[int], server_fds: list[int]) -> dict[str, object]:
+        """Fork a node that takes over ``descriptors``. Only the parent returns, with the PID."""
         pid = -1
         try:
             pid = os.fork()
         finally:
-            if pid:
+            if pid:  # In the parent, even if the fork failed.
                 for descriptor in descriptors:
                     os.close(descriptor)
         if pid:
             return {"pid": pid}
-        code = 1
+        exit_code = 1
         try:
-            code = _run_in_child(descriptors, own)
+            exit_code = _run_in_child(descriptors, server_fds)
         except BaseException:  # noqa: BLE001
-            # Not swallowed: the client reads the node's stderr.
+            # The client reads the node's stderr and reports the error.
             traceback.print_exc()
         finally:
             sys.stdout.flush()
             sys.stderr.flush()
-            os._exit(code)
+            os._exit(exit_code)
 
-    def _run_in_child(descriptors: list[int], own: list[int]) -> int:
-        """In the child: set up session and standard streams, run the node, return its exit code."""
+    def _run_in_child(descriptors: list[int], server_fds: list[int]) -> int:
+        """Detach the forked child, redirect its standard streams, and run the node."""
         os.setsid()
-        for standard, descriptor in enumerate(descriptors[:3]):
-            os.dup2(descriptor, standard)
-        for descriptor in [*own, *descriptors[:3]]:
+        for stdio_fd, descriptor in enumerate(descriptors[:3]):
+            os.dup2(descriptor, stdio_fd)
+        for descriptor in [*server_fds, *descriptors[:3]]:
             os.close(descriptor)
         return run_child(descriptors[3])
 
-    def _answer(message: dict[str, Any]) -> dict[str, object]:
+    def _wait_for_child(message: dict[str, Any]) -> dict[str, object]:
         """Reap a child, or report whether its state has changed.
 
-        Only reaping releases the process id, so until then the client can use it safely.
+        Children are only reaped on request, so a PID cannot be reused while the client needs it.
         """
         if message["do"] == "reap":
             return {"code": os.waitstatus_to_exitcode(os.waitpid(message["pid"], 0)[1])}

@@ -1,7 +1,6 @@
 """Run a node inside this process (``FakeTriad(in_process=True)``).
 
-Each node has an event loop of its own. All three run on one thread. ``InProcessNode`` has the
-methods of ``SubprocessNode``.
+Each node has its own event loop, and all three loops share one thread.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ from fakeserver.model.config import NodeSettings
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.commands import NodeCommandHandler
 
-SHUTDOWN_ITERATIONS = 10  # event loop turns after the end, in which connections are closed
+SHUTDOWN_ITERATIONS = 10  # Event loop iterations allowed for closing connections on exit.
 
 log = logging.getLogger("fakeserver")
 
 
 class InProcessNode:
-    """A node inside this process. It exists from ``launch`` to ``kill`` or ``stop``."""
+    """Controls a node in this process, with the same interface as ``SubprocessNode``."""
 
     pid = None
     is_in_process = True
@@ -53,7 +52,7 @@ class InProcessNode:
 
     @property
     def is_running(self) -> bool:
-        """Whether the node runs or is frozen."""
+        """Whether the node is alive, even if it is frozen."""
         return (
             self._runner is not None
             and not self._runner.exited.is_set
@@ -71,13 +70,13 @@ class InProcessNode:
 
     @property
     def exit_message(self) -> str:
-        """Why the node ended by itself; empty otherwise."""
+        """The node's error message if it exited on its own, otherwise an empty string."""
         return "" if self._runner is None else self._runner.exit_message
 
     def launch(self, faults: Sequence[Fault] = ()) -> None:
         """Start the node without waiting for it. Call ``wait_ready`` next."""
         if self._scheduler.is_closed:
-            raise FakeTriadError("This triad is closed; its nodes cannot be started.")
+            raise FakeTriadError("Cannot start the node because the triad is closed.")
         self._responses.clear()
         self._wait_for_exit(SIGNAL_TIMEOUT_S)
         listener = self._port.hand_over() or bind_socket(*self._port.address)
@@ -86,54 +85,54 @@ class InProcessNode:
         )
 
     def wait_ready(self) -> None:
-        """Wait until the node answers. Raises FakeTriadError if it refused to start."""
-        run = self._require_runner()
+        """Wait until the node accepts requests. Raises FakeTriadError if it fails to start."""
+        runner = self._require_runner()
         self._scheduler.wake()
-        if not self._scheduler.wait(run.ready, START_TIMEOUT_S):
+        if not self._scheduler.wait(runner.ready, START_TIMEOUT_S):
             raise node_error(self.settings, f"did not start within {START_TIMEOUT_S:g} s.")
-        if run.commands is None:
-            raise startup_error(self.settings, run.exit_message)
+        if runner.commands is None:
+            raise startup_error(self.settings, runner.exit_message)
 
     def execute(self, name: str, /, **arguments: object) -> dict[str, Any]:
         """See ``SubprocessNode.execute``."""
         return self.receive(self.send(name, **arguments))
 
     def send(self, name: str, /, **arguments: object) -> int:
-        """See ``SubprocessNode.send``."""
-        run, number = self._require_runner(), next(self._command_ids)
-        if run.commands is None:
+        """Queue a command for the node without waiting. Return the ID to pass to ``receive``."""
+        runner, command_id = self._require_runner(), next(self._command_ids)
+        if runner.commands is None:
             raise node_error(self.settings, "is down.")
-        if run.exited.is_set:
-            raise node_error(self.settings, f"has ended. {self.exit_message}")
-        reply = self._responses[number] = OneShotEvent()
+        if runner.exited.is_set:
+            raise node_error(self.settings, f"has exited. {self.exit_message}")
+        response = self._responses[command_id] = OneShotEvent()
         command = {"command": name, **arguments}
-        # It is executed after ``LoopScheduler.wake``, or when the node resumes.
-        self._scheduler.enqueue(partial(run.execute, run.commands, command, reply))
-        return number
+        # The command runs after ``LoopScheduler.wake``, or when a frozen node resumes.
+        self._scheduler.enqueue(partial(runner.execute, runner.commands, command, response))
+        return command_id
 
-    def receive(self, number: int, *, timeout_s: float = COMMAND_TIMEOUT_S) -> dict[str, Any]:
-        """See ``SubprocessNode.receive``."""
+    def receive(self, command_id: int, *, timeout_s: float = COMMAND_TIMEOUT_S) -> dict[str, Any]:
+        """Wait for the result of a command queued by ``send``, and re-raise its error, if any."""
         self._scheduler.wake()
-        reply = self._responses.pop(number, None)
-        if reply is None:
-            raise node_error(self.settings, "has ended. It was started again.")
-        if not self._scheduler.wait(reply, timeout_s):
-            raise node_error(self.settings, "did not reply to a command in time.")
-        if reply.value is None:
-            raise node_error(self.settings, f"has ended. {self.exit_message}")
-        if isinstance(reply.value, BaseException):
-            raise reply.value
-        members: dict[str, Any] = reply.value
-        return members
+        response = self._responses.pop(command_id, None)
+        if response is None:
+            raise node_error(self.settings, "was restarted before it responded.")
+        if not self._scheduler.wait(response, timeout_s):
+            raise node_error(self.settings, "timed out on a command.")
+        if response.value is None:
+            raise node_error(self.settings, f"has exited. {self.exit_message}")
+        if isinstance(response.value, BaseException):
+            raise response.value
+        result: dict[str, Any] = response.value
+        return result
 
     def kill_nowait(self) -> None:
-        """End the node at once, even if it is frozen, without waiting."""
+        """Kill the node, even if it is frozen, without waiting for it to exit."""
         if self._runner is not None:
             self._runner.is_killed = True
             self._scheduler.call_soon(self._runner.kill)
 
     def kill(self) -> None:
-        """End the node at once. On return, its port refuses connections."""
+        """Kill the node, and wait until its port refuses connections."""
         self.kill_nowait()
         self._wait_for_exit(SIGNAL_TIMEOUT_S)
         self._runner = None
@@ -141,26 +140,26 @@ class InProcessNode:
     def stop(self) -> None:
         """Stop the node gracefully. On a timeout, kill it and raise FakeTriadError."""
         if self._runner is not None and self.is_running:
-            limit_s = STOP_TIMEOUT_S + self.settings.failover_s
+            timeout_s = STOP_TIMEOUT_S + self.settings.failover_s
             if self._runner.commands is not None:
-                with suppress(RuntimeError):  # the loop is closed, so the node has ended
+                with suppress(RuntimeError):  # The node has already exited and closed its loop.
                     self._runner.scheduled_loop.loop.call_soon_threadsafe(
                         self._runner.commands.driver.stop
                     )
-            if not self._wait_for_exit(limit_s):
+            if not self._wait_for_exit(timeout_s):
                 self.kill()
                 raise node_error(
-                    self.settings, f"was killed: it did not stop within {limit_s:g} s."
+                    self.settings, f"did not stop within {timeout_s:g} s and was killed."
                 )
         self._runner = None
 
     def pause(self) -> None:
         """Freeze the node. On return, nothing runs on its event loop."""
         if not self.is_running:
-            raise node_error(self.settings, "is down; only a running node can be frozen.")
-        held = OneShotEvent()
-        self._scheduler.call_soon(partial(self._require_runner().scheduled_loop.suspend, held))
-        if not self._scheduler.wait(held, SIGNAL_TIMEOUT_S):
+            raise node_error(self.settings, "is down and cannot be frozen.")
+        suspended = OneShotEvent()
+        self._scheduler.call_soon(partial(self._require_runner().scheduled_loop.suspend, suspended))
+        if not self._scheduler.wait(suspended, SIGNAL_TIMEOUT_S):
             raise node_error(self.settings, f"did not freeze within {SIGNAL_TIMEOUT_S:g} s.")
 
     def resume(self) -> None:
@@ -173,15 +172,12 @@ class InProcessNode:
             raise node_error(self.settings, "is down.")
         return self._runner
 
-    def _wait_for_exit(self, limit_s: float) -> bool:
-        return self._runner is None or self._scheduler.wait(self._runner.exited, limit_s)
+    def _wait_for_exit(self, timeout_s: float) -> bool:
+        return self._runner is None or self._scheduler.wait(self._runner.exited, timeout_s)
 
 
 class InProcessNodeRunner:
-    """One run of a node, from ``launch`` to its end. Its methods run on the scheduler's thread.
-
-    ``ready`` is set when the node answers or has ended. ``commands`` is None until it answers.
-    """
+    """Runs a node once, from launch to exit. Its methods run on the scheduler's thread."""
 
     def __init__(
         self,
@@ -191,48 +187,49 @@ class InProcessNodeRunner:
         *,
         scheduler: LoopScheduler,
     ) -> None:
-        self.ready = OneShotEvent()
+        """Create an event loop for one node, and register it with the thread that will run it."""
+        self.ready = OneShotEvent()  # Set when startup succeeds or fails.
         self.exited = OneShotEvent()
         self.is_killed = False
-        self.commands: NodeCommandHandler | None = None
+        self.commands: NodeCommandHandler | None = None  # None until the node has started.
         self.exit_message = ""
         self.scheduled_loop = ScheduledLoop(self._run, self._on_exit)
         self._settings = settings
         self._listener = listener
         self._faults = faults
-        self._tasks: set[asyncio.Task[dict[str, object]]] = set()
+        self._tasks: set[asyncio.Task[dict[str, object]]] = set()  # Commands in progress.
         self._killed: asyncio.Future[None] = self.scheduled_loop.loop.create_future()
         scheduler.add(self.scheduled_loop)
 
     def execute(
-        self, commands: NodeCommandHandler, command: dict[str, object], reply: OneShotEvent
+        self, commands: NodeCommandHandler, command: dict[str, object], response: OneShotEvent
     ) -> None:
-        """Execute a command in the next turn of the event loop.
+        """Schedule a command on the node's event loop.
 
-        The value of ``reply`` is then the reply, an exception, or None if the node ends before.
+        ``response`` is set to the result, to an exception, or to None if the node exits first.
         """
         if self.exited.is_set:
-            reply.set()
+            response.set()
             return
         task = self.scheduled_loop.loop.create_task(
             commands.execute(command), name=f"command {command['command']}"
         )
         self._tasks.add(task)
-        task.add_done_callback(partial(self._on_command_done, reply))
-        self.scheduled_loop.next_step_s = 0.0
+        task.add_done_callback(partial(self._on_command_done, response))
+        self.scheduled_loop.next_step_s = 0.0  # Run the loop as soon as possible.
 
     def kill(self) -> None:
-        """End the node at once, even if it is frozen."""
+        """Simulate SIGKILL, which also works on a frozen node."""
         self.scheduled_loop.resume()
         if not self._killed.done():
             self._killed.set_result(None)
             self._abort_node()
 
     async def _run(self) -> None:
-        """Run until the node halts or is killed."""
+        """Run the node until it stops or is killed, then close its sockets as the OS would."""
         from fakeserver.runtime.serve import run
 
-        running = run(
+        coroutine = run(
             self._settings,
             self._listener,
             faults=self._faults,
@@ -240,34 +237,38 @@ class InProcessNodeRunner:
             on_open=partial(setattr, self, "commands"),
             crash=self.kill,
         )
-        node = asyncio.create_task(running, name="node")
-        await asyncio.wait((node, self._killed), return_when=asyncio.FIRST_COMPLETED)
+        node_task = asyncio.create_task(coroutine, name="node")
+        await asyncio.wait((node_task, self._killed), return_when=asyncio.FIRST_COMPLETED)
+        # Abort repeatedly, to catch connections that asyncio was still accepting.
         for _ in range(SHUTDOWN_ITERATIONS):
-            self._abort_node()  # includes connections that were being accepted
+            self._abort_node()
             await asyncio.sleep(0)
         if self.commands is not None:
             self.commands.injector.port.close()
         if self._killed.done():
-            node.cancel()
-            await asyncio.gather(node, return_exceptions=True)
+            node_task.cancel()
+            await asyncio.gather(node_task, return_exceptions=True)
             self._listener.close()
         else:
-            self.exit_message = node.result().reason
+            self.exit_message = node_task.result().reason
 
     def _on_exit(self, error: Exception | None) -> None:
-        """Report the end of this run. An error is a defect of this package."""
+        """Wake the threads that are waiting for the node. An ``error`` indicates a bug."""
         if error is not None:
-            log.error("the node ended", exc_info=error)
-            self.exit_message = f"The node failed ({error}); this is a defect of the fake server."
+            log.error("the node crashed", exc_info=error)
+            self.exit_message = f"The node failed ({error}). This is a bug in fakeserver."
         self.exited.set()
         self.ready.set()
 
-    def _on_command_done(self, reply: OneShotEvent, task: asyncio.Task[dict[str, object]]) -> None:
+    def _on_command_done(
+        self, response: OneShotEvent, task: asyncio.Task[dict[str, object]]
+    ) -> None:
+        """Pass a command's result or exception to the waiting thread."""
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if isinstance(error, OSError):
             error = ValueError(str(error))
-        reply.set(None if task.cancelled() else error or task.result())
+        response.set(None if task.cancelled() else error or task.result())
 
     def _abort_node(self) -> None:
         if self.commands is not None:

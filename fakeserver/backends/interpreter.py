@@ -1,7 +1,7 @@
-"""Find the Python that node processes run on, and refuse programs that have none.
+"""Find the Python interpreter for node subprocesses.
 
-In a frozen program, and in one that embeds Python, ``sys.executable`` is the program itself: a node
-started with it would be another copy of the program, which starts nodes in turn.
+In an application that is frozen or embeds Python, ``sys.executable`` is the application itself.
+Running it would start another copy of the application, which would start more copies in turn.
 """
 
 from __future__ import annotations
@@ -15,41 +15,41 @@ from importlib.util import find_spec
 from fakeserver.model.errors import FakeTriadError
 
 NODE_PROCESS_VARIABLE = "FAKESERVER_NODE_PROCESS"
-"""Set in the environment of every process that is started for a node. Such a process starts no
-nodes. This prevents endless recursion in a program whose executable is named ``python``."""
+"""Set in node subprocesses, which must not start nodes themselves. This prevents infinite
+recursion in an application whose executable is named ``python``."""
 
-# Also pythonw.exe and python3.14t, but not another word: an application may be called Pythonista.
+# Matches pythonw.exe and python3.14t, but not an application called Pythonista.
 _is_python_name = re.compile(r"(python|pypy|graalpy)[a-z]?(?![a-z])", re.IGNORECASE).match
 
-IN_PROCESS_ADVICE = "FakeTriad(in_process=True) needs no other process and works here."
+IN_PROCESS_ADVICE = "Use FakeTriad(in_process=True), which does not need subprocesses."
 
 
 def find_interpreter() -> str:
-    """Return the path of the Python that runs this program.
+    """Return the Python executable with which to start node subprocesses.
 
     Raises:
-        FakeTriadError: the program is frozen or embeds Python, or was itself started as a node.
+        FakeTriadError: ``sys.executable`` would start another copy of the application instead.
     """
     name = os.path.basename(sys.executable or "")  # noqa: PTH119 - empty, or None when embedded
     # PyInstaller and cx_Freeze set sys.frozen. Nuitka sets only __compiled__.
     if getattr(sys, "frozen", False) or hasattr(sys.modules.get("__main__"), "__compiled__"):
-        why = "this program is frozen, and has no Python interpreter"
+        reason = "this application is frozen and has no Python interpreter"
     elif NODE_PROCESS_VARIABLE in os.environ:
-        why = "this program was itself started as a node process"
+        reason = "this application was itself started as a node process"
     elif not _is_python_name(name):
-        why = f"this program embeds Python: its executable {name!r} is not a Python interpreter"
+        reason = f"this application embeds Python, and {name!r} is not a Python interpreter"
     else:
         return sys.executable
-    raise FakeTriadError(f"Cannot start node processes: {why}.", advice=IN_PROCESS_ADVICE)
+    raise FakeTriadError(f"Cannot start node processes: {reason}.", advice=IN_PROCESS_ADVICE)
 
 
 def require_packages() -> None:
     """Raise FakeTriadError if a package that every node needs is not installed."""
     if find_spec("h11") is None:
-        message = f"The fake triad needs h11, not installed for {sys.executable}."
+        message = f"The fake triad requires h11, which is not installed for {sys.executable}."
         raise FakeTriadError(message, advice="pip install h11")
 
 
 def build_node_environment() -> Mapping[str, str]:
-    """Return the environment for a process that is started for a node."""
+    """Return the environment for a node subprocess or the fork server."""
     return {**os.environ, NODE_PROCESS_VARIABLE: str(os.getpid())}

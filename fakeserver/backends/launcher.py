@@ -1,6 +1,6 @@
-"""Set up what three nodes need: a folder, ports and a way to start them.
+"""Allocate a triad's state directory, ports and credentials, and start and reset its nodes.
 
-Everything is released in reverse order, even after an error.
+Resources are released in reverse order, even after an error.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from palserver.model.roles import ROLES
 NodeBackend = SubprocessNode | InProcessNode
 
 QUORUM = 2
-# Below the timeout of a command. A failover at the default heartbeat takes 0.4 s.
+# Must be below COMMAND_TIMEOUT_S. A failover takes 0.4 s with the default heartbeat.
 SETTLE_TIMEOUT_S = 8.0
 
 
 class TriadLauncher:
-    """Three nodes, not started yet. ``close`` kills all that run, even frozen ones.
+    """Starts the three nodes and owns their resources. ``close`` kills them, even if frozen.
 
-    The keyword arguments are those of ``FakeTriad``.
+    The keyword arguments are the same as for ``FakeTriad``.
     """
 
     def __init__(
@@ -59,15 +59,17 @@ class TriadLauncher:
             ports = [
                 stack.enter_context(closing(ReservedPort(*address))) for address in config.addresses
             ]
-            make = (_in_process_factory if in_process else _subprocess_factory)(stack)
-            found = (read_cluster_id(self.state_dir / role) for role in ROLES)
-            common = {
+            create_node = (_in_process_factory if in_process else _subprocess_factory)(stack)
+            stored_ids = (read_cluster_id(self.state_dir / role) for role in ROLES)
+            shared_settings = {
                 "triad": tuple(port.address for port in ports),
-                "cluster": next((each for each in found if each), None) or uuid.uuid4().hex,
+                "cluster": next((each for each in stored_ids if each), None) or uuid.uuid4().hex,
                 "is_persistent": state_dir is not None,
             }
             hosts = [port.address[0] for port in ports]
-            files = [own.get("license_file") for own in config.role_settings.values()]
+            license_files = [
+                settings.get("license_file") for settings in config.role_settings.values()
+            ]
             self.credentials = generate_credentials(
                 self.state_dir,
                 hosts,
@@ -75,82 +77,82 @@ class TriadLauncher:
                 is_signed=signed,
                 has_tls=tls,
                 access_key=access_key,
-                license_files={str(path) for path in files if path},
+                license_files={str(path) for path in license_files if path},
             )
             self.processes: list[NodeBackend] = []
-            for role, port, own in zip(ROLES, ports, self.credentials.nodes, strict=True):
-                folder = str(self.state_dir / role)
+            for role, port, credentials in zip(ROLES, ports, self.credentials.nodes, strict=True):
+                node_dir = str(self.state_dir / role)
                 settings = config.build_node_settings(
-                    role=role, folder=folder, credentials=own, **common
+                    role=role, folder=node_dir, credentials=credentials, **shared_settings
                 )
-                self.processes.append(make(settings, port))
+                self.processes.append(create_node(settings, port))
             stack.callback(self._kill_all)
             self._stack = stack.pop_all()
 
     def start(self, roles: Sequence[str]) -> None:
-        """Start the nodes of these roles, and wait until each of them answers."""
+        """Start the nodes with these roles, and wait until they accept requests."""
         by_role = {process.settings.role: process for process in self.processes}
         nodes = [by_role[role] for role in roles]
-        # A new interpreter may start so slowly that the others elect the secondary meanwhile.
-        is_slow = nodes and not nodes[0].is_in_process and shared_fork_server() is None
-        for group in (nodes[:1], nodes[1:]) if is_slow else (nodes,):
+        # Without a fork server, startup is slow enough that the other two nodes could elect a
+        # master before the first one is up. So start that node ahead of them.
+        starts_slowly = nodes and not nodes[0].is_in_process and shared_fork_server() is None
+        for group in (nodes[:1], nodes[1:]) if starts_slowly else (nodes,):
             for node in group:
                 node.launch()
             for node in group:
                 node.wait_ready()
 
     def reset(self, roles: Sequence[str]) -> float:
-        """Reset all nodes, after starting those of ``roles`` that are down.
+        """Wipe the state of all nodes, after starting any in ``roles`` that are down.
 
-        All nodes restart with an empty state, in a term above all earlier ones. On return, one node
-        serves and the others follow it, if two or more run. As on a first start, the primary serves
-        (T3).
+        The nodes restart in an election term higher than any before. If two or more are running,
+        this blocks until they have a master.
 
         Returns:
-            A time of the common clock after the last old event and before the first new one.
+            A timestamp that separates the events before the reset from those after it.
         """
         stopped = [each.settings.role for each in self.processes if not each.is_running]
         self.start([role for role in stopped if role in roles])
-        up = [process for process in self.processes if process.is_running]
-        down = [process for process in self.processes if process not in up]
-        # Suspend all nodes before resetting any, or an old master could restore the old table.
+        running = [process for process in self.processes if process.is_running]
+        down = [process for process in self.processes if process not in running]
+        # Suspend all nodes before resetting any, or the old master could replicate its old data.
         terms = [
-            each["term"] for each in _execute_all([(process, "suspend", {}) for process in up])
+            each["term"] for each in _execute_all([(process, "suspend", {}) for process in running])
         ]
-        between_s = now_s()
+        reset_at_s = now_s()
         term = max([0, *terms, *map(_read_stored_term, down)]) + 1
         for process in down:
             _reset_stored_state(process.settings, term)
-        primary = [process for process in up if process.settings.role == "primary"]
+        primary = [process for process in running if process.settings.role == "primary"]
         # The secondary votes later, so that the primary is elected, as on a first start (T3).
         delay_s = {"secondary": self.processes[0].settings.heartbeat_s if primary else 0.0}
         resets = [
             (each, "reset", {"term": term, "vote_delay_s": delay_s.get(each.settings.role, 0.0)})
-            for each in up
+            for each in running
         ]
         # The primary is reset last, so that the others can answer it. Nodes inside this process
         # execute the command before they read any message.
         if primary and not primary[0].is_in_process:
             _execute_all(resets[1:])
             del resets[1:]
-        settle = [(process, "settle", {"limit_s": SETTLE_TIMEOUT_S}) for process in up]
+        settle = [(process, "settle", {"limit_s": SETTLE_TIMEOUT_S}) for process in running]
         # These can be sent together, because each node executes its commands in order.
-        answers = _execute_all([*resets, *(settle if len(up) >= QUORUM else ())])
+        answers = _execute_all([*resets, *(settle if len(running) >= QUORUM else ())])
         if not all(answer.get("settled", True) for answer in answers):
             raise FakeTriadError(f"No master was elected within {SETTLE_TIMEOUT_S:g} s of a reset.")
-        return between_s
+        return reset_at_s
 
     def wait_settled(self, timeout_s: float) -> bool:
-        """Return whether each running node serves or follows within ``limit_s`` seconds."""
-        up = [process for process in self.processes if process.is_running and not process.is_paused]
-        settle = [(process, "settle", {"limit_s": timeout_s}) for process in up]
+        """Wait for every running node to become master or standby. Return False on timeout."""
+        nodes = [node for node in self.processes if node.is_running and not node.is_paused]
+        commands = [(node, "settle", {"limit_s": timeout_s}) for node in nodes]
         try:
-            return all(answer["settled"] for answer in _execute_all(settle))
-        except FakeTriadError:  # a node has ended or does not reply
+            return all(response["settled"] for response in _execute_all(commands))
+        except FakeTriadError:  # A node has exited or is not responding.
             return False
 
     def close(self) -> None:
-        """Kill the nodes, and remove ports and temporary folders. Does nothing in a fork."""
+        """Kill the nodes and release their resources. Does nothing in a forked process."""
         if os.getpid() == self._owner_pid:
             self._stack.close()
 
@@ -164,10 +166,10 @@ class TriadLauncher:
 def _execute_all(
     commands: Sequence[tuple[NodeBackend, str, Mapping[str, object]]],
 ) -> list[dict[str, Any]]:
-    """Send commands to several nodes at once, and wait for all replies."""
+    """Run commands on several nodes concurrently, and return the responses in order."""
     sent = [(process, process.send(name, **arguments)) for process, name, arguments in commands]
-    # The last node replies last, so the other replies are there when it does.
-    return [process.receive(number) for process, number in reversed(sent)][::-1]
+    # Wait for the last node first. By then, the other responses have usually arrived.
+    return [process.receive(command_id) for process, command_id in reversed(sent)][::-1]
 
 
 def _read_stored_term(process: NodeBackend) -> int:
@@ -177,31 +179,31 @@ def _read_stored_term(process: NodeBackend) -> int:
 
 
 def _reset_stored_state(settings: NodeSettings, term: int) -> None:
-    """Prepare the state of a node that is down: the term of the reset, and no leases."""
+    """Reset a stopped node on disk, so that it restarts in ``term`` with no leases."""
     with closing(open_storage(settings)) as disk:
         disk.load()
         disk.open_log(is_new=True)
         disk.save_ballot(disk.ballot_after_reset(term))
 
 
-def _prepare_state_dir(wanted: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
-    """Return a folder to keep, or a new one that is deleted with the triad."""
-    if wanted is None:
+def _prepare_state_dir(path: str | os.PathLike[str] | None, stack: ExitStack) -> Path:
+    """Create the state directory at ``path``, or a temporary one that ``stack`` will delete."""
+    if path is None:
         temporary = tempfile.mkdtemp(prefix="fakeserver-")
         stack.callback(shutil.rmtree, temporary, ignore_errors=True)
         return Path(temporary)
-    folder = Path(wanted).resolve()
+    state_dir = Path(path).resolve()
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        state_dir.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         reason = error.strerror or error
-        raise FakeTriadError(f"The state cannot be kept in {folder}: {reason}.") from error
-    return folder
+        raise FakeTriadError(f"Cannot create the state directory {state_dir}: {reason}.") from error
+    return state_dir
 
 
 def _subprocess_factory(stack: ExitStack) -> Callable[[NodeSettings, ReservedPort], NodeBackend]:
-    """Return a function that creates nodes in processes of their own."""
-    find_interpreter()
+    """Return a function that creates subprocess nodes."""
+    find_interpreter()  # Fail early if there is none.
     spawner = stack.enter_context(closing(SpawnerThread()))
     reaper = stack.enter_context(closing(OrphanReaper())) if NEEDS_REAPER else None
     return partial(SubprocessNode, spawner=spawner, reaper=reaper, fork_server=shared_fork_server)

@@ -1,8 +1,8 @@
-"""Run several event loops in turns on one thread. A suspended loop gets no turns.
+"""Interleave several event loops on one thread, one iteration (a "step") at a time.
 
-With a thread for each of three nodes, the threads would compete for the interpreter lock. On one
-shared loop, no node could be frozen or killed alone. A suspended loop behaves like a process after
-SIGSTOP: the kernel accepts connections, and nothing answers.
+With a thread per node, the nodes would contend for the GIL. With one shared loop, they could not be
+frozen or killed individually. A suspended loop behaves like a process after SIGSTOP: the kernel
+accepts connections, but nothing responds.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ WaitSelector: type[selectors.BaseSelector] = getattr(
 
 # Epoll and kqueue objects can be polled themselves.
 CAN_NEST_SELECTORS = hasattr(selectors.DefaultSelector, "fileno")
-CLOSE_TIMEOUT_S = 5.0  # usually takes a millisecond
+CLOSE_TIMEOUT_S = 5.0  # Closing usually takes a millisecond.
 
 log = logging.getLogger("fakeserver")
 
 
 class OneShotEvent:
-    """An event that is set once, with a value, and can be awaited by several threads.
+    """An event that is set once and carries a value. Several threads can wait for it.
 
-    An interrupted wait leaves no lock behind. That can happen with an Event or a Future.
+    Unlike with an Event or a Future, an interrupted wait cannot leave a lock held.
     """
 
     def __init__(self) -> None:
@@ -53,16 +53,16 @@ class OneShotEvent:
             self._locked_until_set.release()
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait up to ``limit_s`` seconds. Return whether the event is set."""
+        """Wait up to ``timeout_s`` seconds. Return whether the event is set."""
         if not self.is_set and self._locked_until_set.acquire(timeout=timeout_s):
-            self._locked_until_set.release()  # wakes the next waiting thread
+            self._locked_until_set.release()  # Wake the next waiting thread.
         return self.is_set
 
 
 class NonBlockingSelector(selectors.DefaultSelector):
-    """The selector of a loop that runs in turns. During a turn it does not wait.
+    """A selector that does not block while its event loop is being stepped.
 
-    ``idle_s`` is the time that it would have waited; None for no limit.
+    ``idle_s`` is how long it would have blocked, or None for indefinitely.
     """
 
     def __init__(self) -> None:
@@ -77,22 +77,22 @@ class NonBlockingSelector(selectors.DefaultSelector):
         return [(key.fd, key.events) for key in self.get_map().values()]
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Select without waiting during a turn, and as usual otherwise."""
+        """Poll for I/O. During a step, also stop the loop after the current iteration."""
         if self.stop_loop is None:
             return super().select(timeout)
         self.stop_loop()
-        found = super().select(0)
-        # Asyncio runs timers within the clock resolution in this turn.
-        is_busy = found or (timeout is not None and timeout <= RESOLUTION_S)
+        ready = super().select(0)
+        # asyncio treats timers within the clock resolution as already due.
+        is_busy = ready or (timeout is not None and timeout <= RESOLUTION_S)
         self.idle_s = 0.0 if is_busy else timeout
-        return found
+        return ready
 
 
 class SingleStepEventLoop(asyncio.SelectorEventLoop):
-    """An asyncio event loop that can run one turn at a time.
+    """An asyncio event loop that can run one iteration at a time.
 
-    During a turn its clock stands still, so that the timers due are known at the start. It reads
-    ``now_s``, since asyncio's own clock stops when a test freezes the time.
+    Its clock is fixed during a step, so the set of due timers is known up front. It uses ``now_s``,
+    because asyncio's clock stops when a test freezes time.
     """
 
     def __init__(self) -> None:
@@ -102,11 +102,11 @@ class SingleStepEventLoop(asyncio.SelectorEventLoop):
         fire_timers_on_time(self)
 
     def time(self) -> float:
-        """Return the loop's time; during a turn, the time of its start."""
+        """Return the current time, or the start time of the step in progress."""
         return now_s() if self._step_started_s is None else self._step_started_s
 
     def step(self) -> float | None:
-        """Run what is due now. Return the seconds until the next timer, or None."""
+        """Run one iteration. Return the seconds until the next timer, or None if there is none."""
         self._step_started_s = now_s()
         self.step_selector.stop_loop = self.stop
         try:
@@ -117,44 +117,42 @@ class SingleStepEventLoop(asyncio.SelectorEventLoop):
 
 
 class ScheduledLoop:
-    """One loop of a ``LoopScheduler``. It runs ``main`` to its end, and is then closed.
-
-    ``when_ended`` is called with the exception of ``main``, or None.
-    """
+    """An event loop that a ``LoopScheduler`` steps until ``main`` finishes, and then closes."""
 
     def __init__(
         self,
         main: Callable[[], Coroutine[Any, Any, None]],
         on_exit: Callable[[Exception | None], object],
     ) -> None:
+        """Create a loop to run ``main``. ``on_exit`` receives its exception, or None on success."""
         self.loop = SingleStepEventLoop()
         self.is_suspended = False
-        self.next_step_s = 0.0  # now_s() of the next turn, if no event comes before
+        self.next_step_s = 0.0  # When the scheduler must next run the loop, even without I/O.
         self._runner = asyncio.Runner(loop_factory=lambda: self.loop)
-        self._runner.get_loop()  # otherwise ``close`` would not close the loop
+        self._runner.get_loop()  # Initialize the runner, or it would not close the loop.
         self._main = main
         self._on_exit = on_exit
         self._task: asyncio.Task[None] | None = None
 
     def step(self) -> bool:
-        """Run what is due now. Return whether ``main`` still runs."""
+        """Run one iteration of the loop. Return whether ``main`` is still running."""
         if self._task is None:
             self._task = self.loop.create_task(self._main(), name="main")
         idle_s = self.loop.step()
         self.next_step_s = NEVER if idle_s is None else now_s() + idle_s
         return not self._task.done()
 
-    def suspend(self, held: OneShotEvent) -> None:
-        """Suspend the loop. ``held`` is set when no turn is in progress."""
+    def suspend(self, suspended: OneShotEvent) -> None:
+        """Suspend the loop and set ``suspended``. Call this on the scheduler's thread."""
         self.is_suspended = True
-        held.set()
+        suspended.set()
 
     def resume(self) -> None:
-        """Resume the loop. The next turn comes at once, even if nothing is due."""
+        """Resume the loop, and schedule a step immediately."""
         self.is_suspended, self.next_step_s = False, 0.0
 
     def close(self) -> None:
-        """Close the loop."""
+        """Close the loop and call ``on_exit``."""
         task = self._task
         has_result = task is not None and task.done() and not task.cancelled()
         error = task.exception() if task is not None and has_result else None
@@ -163,7 +161,7 @@ class ScheduledLoop:
 
 
 class LoopScheduler:
-    """One thread, from ``start`` to ``close``, and the loops that run on it in turns.
+    """Runs several event loops on one background thread.
 
     All methods are thread-safe. Only ``wait`` and ``close`` block.
     """
@@ -186,25 +184,25 @@ class LoopScheduler:
         """Add a loop. Call ``wake`` next."""
         self.enqueue(lambda: self._loops.append(scheduled))
 
-    def call_soon(self, function: Callable[[], object]) -> None:
-        """Run a function on the thread, before the next turn of any loop."""
-        self.enqueue(function)
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Run a callback on the scheduler's thread, before any loop's next step."""
+        self.enqueue(callback)
         self.wake()
 
-    def enqueue(self, function: Callable[[], object]) -> None:
-        """Queue a function. Call ``wake`` next, once for several functions, because it is slow."""
-        self._callbacks.append(function)
+    def enqueue(self, callback: Callable[[], object]) -> None:
+        """Queue a callback without calling ``wake``, which is slow and best done once per batch."""
+        self._callbacks.append(callback)
 
     def wake(self) -> None:
-        """Wake the thread if functions are queued."""
+        """Wake the thread if callbacks are queued. After ``close``, run them directly."""
         if self.is_closed:
             self._run_callbacks()
         elif self._callbacks:
-            with suppress(OSError):  # the buffer is full, so the thread will wake
+            with suppress(OSError):  # A full buffer means that a wakeup is already pending.
                 self._wake_writer.send(b"!")
 
     def wait(self, event: OneShotEvent, timeout_s: float) -> bool:
-        """Wait up to ``limit_s`` seconds for an event. Return whether it is set.
+        """Wait up to ``timeout_s`` seconds for an event. Return whether it is set.
 
         On the scheduler's own thread this does not wait, because nothing could set the event.
         """
@@ -216,12 +214,13 @@ class LoopScheduler:
         if self._thread.ident is not None and threading.current_thread() is not self._thread:
             self._thread.join(CLOSE_TIMEOUT_S)
 
-    # --- on the thread ----------------------------------------------------------------------------
+    # --- scheduler thread -------------------------------------------------------------------------
 
     def _begin_close(self) -> None:
         self._is_closing = True
 
     def _run(self) -> None:
+        """Run the event loops until the scheduler is closed, then release all resources."""
         try:
             while not self._is_closing:
                 self._run_once()
@@ -235,14 +234,17 @@ class LoopScheduler:
             self._wake_writer.close()
 
     def _run_once(self) -> None:
-        up = [scheduled for scheduled in self._loops if not scheduled.is_suspended]
-        due_s = min((scheduled.next_step_s for scheduled in up), default=NEVER)
-        ready = self._wait_for_io(up, None if due_s == NEVER else max(due_s - now_s(), 0.0))
+        """Wait for I/O or a timer, then run one iteration of each event loop that has work."""
+        active = [scheduled for scheduled in self._loops if not scheduled.is_suspended]
+        due_s = min((scheduled.next_step_s for scheduled in active), default=NEVER)
+        loops_with_io = self._wait_for_io(
+            active, None if due_s == NEVER else max(due_s - now_s(), 0.0)
+        )
         self._run_callbacks()
-        for scheduled in up:
+        for scheduled in active:
             if (
                 not scheduled.is_suspended
-                and (scheduled in ready or scheduled.next_step_s <= now_s())
+                and (scheduled in loops_with_io or scheduled.next_step_s <= now_s())
                 and not scheduled.step()
             ):
                 self._loops.remove(scheduled)
@@ -252,31 +254,31 @@ class LoopScheduler:
         while self._callbacks:
             try:
                 self._callbacks.popleft()()
-            except Exception:  # a defect of this package; the other nodes must continue
-                log.exception("a queued function failed")
+            except Exception:  # A bug, which must not stop the other nodes.
+                log.exception("a queued callback failed")
 
     def _wait_for_io(
-        self, loops: Iterable[ScheduledLoop], limit_s: float | None
+        self, loops: Iterable[ScheduledLoop], timeout_s: float | None
     ) -> set[ScheduledLoop]:
-        """Wait for input of these loops, or a queued function. Return the loops with input."""
-        watched = [
+        """Block until a loop has I/O or the thread is woken. Return the loops that have I/O."""
+        registrations = [
             (descriptor, events, scheduled)
             for scheduled in loops
             for descriptor, events in scheduled.loop.step_selector.list_descriptors()
         ]
-        if watched != self._registrations:
+        if registrations != self._registrations:
             self._selector.close()
-            self._create_selector(watched)
-        ready = {key.data for key, _ in self._selector.select(limit_s)}
-        if None in ready:
+            self._create_selector(registrations)
+        ready = {key.data for key, _ in self._selector.select(timeout_s)}
+        if None in ready:  # The wakeup socket, which belongs to no loop. Drain it.
             ready.remove(None)
             with suppress(OSError):
                 self._wake_reader.recv(4096)
         return ready
 
-    def _create_selector(self, watched: list[tuple[int, int, ScheduledLoop]]) -> None:
-        self._registrations = watched
+    def _create_selector(self, registrations: list[tuple[int, int, ScheduledLoop]]) -> None:
+        self._registrations = registrations
         self._selector = WaitSelector()
         self._selector.register(self._wake_reader, selectors.EVENT_READ)
-        for descriptor, events, scheduled in watched:
+        for descriptor, events, scheduled in registrations:
             self._selector.register(descriptor, events, scheduled)

@@ -1,4 +1,4 @@
-"""Find which server of a license file this machine is, and bind its address (T12)."""
+"""Match this machine to a SERVER line of the license file, and bind that line's address."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from palserver.model.roles import Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResolvedServerHost:
-    """The host of a SERVER line, as this machine sees it.
+    """A SERVER line, with its host name resolved on this machine.
 
     Attributes:
-        hostids: The host IDs of the SERVER line.
-        addresses: What the name resolves to; none for an unknown name.
-        own: The first of them that this machine has, or empty.
-        names: Other names by which clients may know it.
+        hostids: The host IDs on the SERVER line.
+        addresses: The host's IP addresses; empty if the lookup failed.
+        local_address: The first address that belongs to this machine, or an empty string.
+        aliases: Other names that clients may use for the host.
     """
 
     role: Role
@@ -42,11 +42,11 @@ class ResolvedServerHost:
         return f"{self.name} ({', '.join(self.addresses) or 'unknown host'})"
 
     def with_address_hostid(self, hostids: Sequence[str]) -> tuple[str, ...]:
-        """Return the host IDs of this machine, including one for its IP address."""
+        """Return ``hostids`` plus a host ID for the local IP address."""
         return (*hostids, f"INTERNET={self.local_address}")
 
     def bind(self) -> socket.socket:
-        """Return a socket on the port of the SERVER line (T13). Raises FakeTriadError."""
+        """Bind the SERVER line's port, or a default port if it has none. Raises FakeTriadError."""
         return (
             bind_default_port(self.local_address)
             if self.port is None
@@ -55,80 +55,85 @@ class ResolvedServerHost:
 
 
 def require_shared_secret() -> None:
-    """Raise FakeTriadError if no secret was given. Each machine would create its own."""
+    """Raise FakeTriadError if no secret is set, since each machine would generate its own."""
     if not os.environ.get(SECRET_VARIABLE):
         raise FakeTriadError(
-            f"--listen needs a secret that the three servers share. Set {SECRET_VARIABLE} to the same text"
-            " on each of them. This prints a new one:"
-            " python3 -c 'import secrets; print(secrets.token_hex(16))'. Or give each server a"
-            " certificate: --tls-cert and --tls-ca."
+            f"--listen requires a shared secret. Set {SECRET_VARIABLE} to the same value on all"
+            " three servers. To generate one, run"
+            " `python3 -c 'import secrets; print(secrets.token_hex(16))'`. Alternatively, give each"
+            " server a certificate with --tls-cert and --tls-ca."
         )
 
 
-def list_local_hostids(given: Sequence[str]) -> tuple[str, ...]:
-    """Return the host IDs of this machine; ``given`` replaces its Ethernet addresses."""
-    return (*(given or [own.hostid for own in machine_ids()]), f"HOSTNAME={socket.gethostname()}")
+def list_local_hostids(overrides: Sequence[str]) -> tuple[str, ...]:
+    """Return this machine's host IDs. Any ``overrides`` replace its Ethernet addresses."""
+    return (
+        *(overrides or [machine_id.hostid for machine_id in machine_ids()]),
+        f"HOSTNAME={socket.gethostname()}",
+    )
 
 
 def find_local_host(
     config: TriadConfig, hostids: Sequence[str], node: str | None
 ) -> ResolvedServerHost:
-    """Return the host of the SERVER line that is for this machine.
+    """Return the SERVER line that matches this machine's address and host ID.
 
-    Its address and its host ID must be those of this machine, and its role ``node`` if given.
+    If ``node`` is given, the line must also have that role.
 
     Raises:
-        FakeTriadError: no line fits, or several do.
+        FakeTriadError: no line matches, or several do.
     """
     hosts = [
         _resolve_host(role, host, port, tuple(config.role_settings[role.value]["hostids"]))
         for role, (host, port) in zip(Role, config.addresses, strict=True)
     ]
-    here = [host for host in hosts if host.local_address]
-    wanted = [host for host in here if node in {None, host.role.value}]
-    fitting = [
+    local = [host for host in hosts if host.local_address]
+    candidates = [host for host in local if node in {None, host.role.value}]
+    matches = [
         host
-        for host in wanted
+        for host in candidates
         if is_hostid_of(" ".join(host.hostids), host.with_address_hostid(hostids))
     ]
-    if len(fitting) == 1:
-        return fitting[0]
-    if fitting:
-        names = ", ".join(host.role.value for host in fitting)
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        roles = ", ".join(host.role.value for host in matches)
         raise FakeTriadError(
-            f"This machine fits several SERVER lines. Add --node, one of: {names}."
+            f"This machine matches several SERVER lines. Select one with --node: {roles}."
         )
-    if wanted:
+    if candidates:
         raise FakeTriadError(
-            f"The SERVER line of {wanted[0].name} is for the host ID {' '.join(wanted[0].hostids)};"
-            f" this machine has {', '.join(hostids)} ({WRONG_HOST}). Correct the line, or start the"
-            " right server here."
+            f"The SERVER line for {candidates[0].name} requires host ID"
+            f" {' '.join(candidates[0].hostids)}, but this machine has {', '.join(hostids)}"
+            f" ({WRONG_HOST}). Correct the line, or start the server that belongs on this machine."
         )
-    if here:
+    if local:
         raise FakeTriadError(
-            f"This machine is {here[0]}, the {here[0].role.value}, not the {node}."
+            f"This machine, {local[0]}, is the {local[0].role.value}, not the {node}."
         )
     raise FakeTriadError(
-        f"No SERVER line has an address of this machine: {', '.join(map(str, hosts))}. Start each"
-        " server on its own machine, or correct the names in the file, in DNS or in the hosts file."
+        f"None of the SERVER lines resolves to this machine: {', '.join(map(str, hosts))}. Start"
+        " each server on its own machine, or correct the host names in the license file, DNS or"
+        " the hosts file."
     )
 
 
 def _resolve_host(
     role: Role, name: str, port: int | None, hostids: tuple[str, ...]
 ) -> ResolvedServerHost:
-    """Resolve a name, and find out whether it is this machine. Blocks."""
+    """Look up a license server's host name, and find which of its addresses is local. Blocks."""
     try:
-        found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+        records = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
     except (OSError, UnicodeError):
-        found = []
-    addresses = tuple(dict.fromkeys(str(address[0]) for *_, address in found))
-    # Loopback last: Debian's hosts file maps the machine's name to 127.0.1.1.
-    own = next(filter(_is_local, sorted(addresses, key=is_loopback)), "")
-    if own and own != name and is_loopback(own):
+        records = []
+    addresses = tuple(dict.fromkeys(str(address[0]) for *_, address in records))
+    # Prefer non-loopback addresses: Debian's hosts file maps the machine's name to 127.0.1.1.
+    local_address = next(filter(_is_local, sorted(addresses, key=is_loopback)), "")
+    if local_address and local_address != name and is_loopback(local_address):
         raise FakeTriadError(
-            f"{name} is {own} on this machine, which the other servers cannot reach. Give it its"
-            " address on the network in the hosts file, or write that on the SERVER line."
+            f"{name} resolves to {local_address} on this machine, which the other servers cannot"
+            " reach. Map it to its network address in the hosts file, or use that address on the"
+            " SERVER line."
         )
     return ResolvedServerHost(
         role=role,
@@ -136,8 +141,8 @@ def _resolve_host(
         port=port,
         hostids=hostids,
         addresses=addresses,
-        local_address=own,
-        aliases=(*addresses, *(canonical for _, _, _, canonical, _ in found if canonical)),
+        local_address=local_address,
+        aliases=(*addresses, *(canonical for _, _, _, canonical, _ in records if canonical)),
     )
 
 

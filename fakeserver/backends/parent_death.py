@@ -1,8 +1,8 @@
-"""End every node process when the process that started it ends, for any reason.
+"""Ensure that node processes never outlive their parent, however it exits.
 
-Each node reads a pipe from its parent, and exits when the pipe is closed. A frozen process
-(SIGSTOP) reads nothing. On Linux the kernel kills it when its parent ends. Other POSIX systems use
-a small process, the reaper. On Windows each node is in a job object that ends with its parent.
+A node exits when the pipe from its parent closes, but a frozen (SIGSTOP) node cannot notice that.
+On Linux, the kernel kills it when the parent dies. Other POSIX systems use a small reaper process,
+and Windows uses a job object.
 """
 
 from __future__ import annotations
@@ -32,18 +32,15 @@ for pid in pids:
     except ProcessLookupError:
         pass
 """
-"""The program of the reaper. It reads process ids from stdin; a negative id removes one.
-
-At the end of stdin it kills the processes that remain.
-"""
+"""Reads PIDs from stdin, and kills those processes at EOF. A negated PID unregisters one."""
 
 NEEDS_REAPER = os.name == "posix" and sys.platform != "linux"
 
-EXIT_TIMEOUT_S = 5.0  # reaper and spawner thread have nothing left to do at that point
+EXIT_TIMEOUT_S = 5.0  # For the reaper and the spawner thread, which are idle by then.
 
 
 def poll_state_change(pid: int, flag: int) -> bool:
-    """Whether a child has stopped (WSTOPPED), continued (WCONTINUED) or ended. Does not reap it."""
+    """Check, without reaping, if a child stopped (WSTOPPED), continued (WCONTINUED) or exited."""
     if sys.platform == "linux":
         if os.waitid(os.P_PID, pid, flag | os.WNOHANG | os.WNOWAIT | os.WEXITED) is None:
             return False
@@ -52,24 +49,24 @@ def poll_state_change(pid: int, flag: int) -> bool:
 
 
 def module_search_path() -> list[str]:
-    """Return ``sys.path`` for a process that starts in another folder.
+    """Return ``sys.path`` as absolute paths, for a child with a different working directory.
 
-    Entries that imports ignore are left out: those that are not strings, and relative paths if the
-    current folder is gone.
+    Omits entries that imports ignore anyway: non-strings, and relative paths if the current
+    directory has been deleted.
     """
-    found = []
-    for each in sys.path:
-        if isinstance(each, str):
+    paths = []
+    for entry in sys.path:
+        if isinstance(entry, str):
             with suppress(FileNotFoundError):
-                found.append(str(Path(each).absolute()))
-    return found
+                paths.append(str(Path(entry).absolute()))
+    return paths
 
 
 class SpawnerThread:
-    """Starts processes from one thread that runs until ``close`` or the end of this process.
+    """Starts subprocesses from a dedicated, long-lived thread.
 
-    For Linux, the parent of a process is the thread that started it. A user's thread may end long
-    before the triad does.
+    Linux sends the parent-death signal when the *thread* that started a process exits, and a user's
+    thread may exit long before the triad is closed.
     """
 
     def __init__(self) -> None:
@@ -88,7 +85,7 @@ class SpawnerThread:
         return future.result()
 
     def close(self) -> None:
-        """End the thread. On Linux, the processes that it started end with it."""
+        """Stop the thread. On Linux, this kills the processes that it started."""
         if self._thread.ident is not None:
             self._calls.put(None)
             self._thread.join(EXIT_TIMEOUT_S)
@@ -102,12 +99,12 @@ def _run_into_future(future: Future[T], start: Callable[[], T]) -> None:
     try:
         future.set_result(start())
     except BaseException as error:  # noqa: BLE001
-        # Not swallowed: ``call`` raises it.
+        # ``SpawnerThread.call`` re-raises it.
         future.set_exception(error)
 
 
 class OrphanReaper:
-    """Kills the registered processes when this one ends, where the kernel does not do that."""
+    """Kills the registered processes when this one exits, on platforms that do not do so."""
 
     def __init__(self) -> None:
         command = [sys.executable, "-I", "-S", "-c", REAPER_PROGRAM]
@@ -118,11 +115,11 @@ class OrphanReaper:
         self._write(pid)
 
     def remove(self, pid: int) -> None:
-        """Remove a process that was reaped. Its process id may be reused."""
+        """Unregister a reaped process, since its PID may be reused."""
         self._write(-pid)
 
     def close(self) -> None:
-        """Kill the registered processes, and end the reaper."""
+        """Kill the registered processes, and wait for the reaper to exit."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait(timeout=EXIT_TIMEOUT_S)

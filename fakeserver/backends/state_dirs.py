@@ -1,4 +1,4 @@
-"""Find the state of a node that is started alone, also after a server of its triad was replaced."""
+"""Find the state directory of an individually started node, even after a peer is replaced."""
 
 from __future__ import annotations
 
@@ -10,44 +10,48 @@ from fakeserver.runtime.journal import read_entries
 from fakeserver.runtime.storage import BALLOT_FILE
 
 SERVERS_FILE = "servers.txt"
-"""The ``port@host`` of the node, then those of its triad, as of its last start."""
+"""Lists the ``port@host`` of the node and then of all three servers, as of its last start."""
 
 
 def find_state_dir(
-    usual: Path, node: str, triad: Collection[str], license_file: str | None
+    default: Path, node: str, servers: Collection[str], license_file: str | None
 ) -> Path:
-    """Return the folder that the node used last with two of these servers, or else ``usual``.
+    """Find the state from a node's previous run, or return ``default`` if there is none.
 
-    ``usual`` is ``HOME/ID/ROLE``. Version 0.1 noted no servers; such a folder counts if it was used
-    with ``license_file``.
+    ``default`` is ``ROOT/CLUSTER_HASH/ROLE``, which changes when a server is replaced. So also
+    accept the most recent directory in which this node had at least two of the same three servers.
     """
-    if (usual / BALLOT_FILE).exists():
-        return usual
+    # Every directory that a node has used contains its election state, the ballot file.
+    if (default / BALLOT_FILE).exists():
+        return default
     ballots = sorted(
-        usual.parents[1].glob(f"*/*/{BALLOT_FILE}"), key=lambda path: -path.stat().st_mtime
+        default.parents[1].glob(f"*/*/{BALLOT_FILE}"), key=lambda path: -path.stat().st_mtime
     )
-    for folder in (ballot.parent for ballot in ballots):
+    for state_dir in (ballot.parent for ballot in ballots):
         with suppress(OSError, ValueError, TypeError):
-            if (folder / SERVERS_FILE).exists():
-                own, *servers = (folder / SERVERS_FILE).read_text("utf-8").split()
-                if own == node and len({*servers} & {*triad}) >= 2:
-                    return folder
+            if (state_dir / SERVERS_FILE).exists():
+                stored_node, *stored_servers = (state_dir / SERVERS_FILE).read_text("utf-8").split()
+                if stored_node == node and len({*stored_servers} & {*servers}) >= 2:
+                    return state_dir
             elif (
                 license_file
-                and folder.name == usual.name
-                and _read_last_license_path(folder) == license_file
+                and state_dir.name == default.name
+                and _read_last_license_path(state_dir) == license_file
             ):
-                return folder
-    return usual
+                # Release 0.1 did not record the servers, so match by role and license file.
+                return state_dir
+    return default
 
 
-def record_servers(folder: Path, node: str, triad: Collection[str]) -> None:
-    """Write what `find_state_dir` reads. The node itself reports a folder that it cannot use."""
+def record_servers(state_dir: Path, node: str, servers: Collection[str]) -> None:
+    """Save the server list for `find_state_dir`. The node reports any I/O problem later."""
     with suppress(OSError):
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / SERVERS_FILE).write_text("\n".join([node, *triad, ""]), "utf-8")
+        state_dir.mkdir(parents=True, exist_ok=True)
+        (state_dir / SERVERS_FILE).write_text("\n".join([node, *servers, ""]), "utf-8")
 
 
-def _read_last_license_path(folder: Path) -> object:
-    entries = [each for each in read_entries(folder, node=folder.name) if each.name == "license"]
+def _read_last_license_path(state_dir: Path) -> object:
+    entries = [
+        entry for entry in read_entries(state_dir, node=state_dir.name) if entry.name == "license"
+    ]
     return entries[-1].facts.get("file") if entries else None

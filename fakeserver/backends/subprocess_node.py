@@ -32,12 +32,10 @@ from palclient.platforms.console import is_closed_pipe, wait_readable
 from palclient.platforms.processes import set_frozen, start_dependent
 from palserver.model.addresses import format_server_name
 
-START_TIMEOUT_S = 20.0  # imports take 0.3 s; twenty triads may start at once on a small machine
-STOP_TIMEOUT_S = 5.0  # added to the failover time, within which a handover succeeds or is given up
-COMMAND_TIMEOUT_S = (
-    10.0  # a command takes a millisecond, but many triads may run on a small machine
-)
-SIGNAL_TIMEOUT_S = 5.0  # the kernel needs microseconds, unless the machine is out of memory
+START_TIMEOUT_S = 20.0  # Imports take 0.3 s, but 20 triads may start on one small machine.
+STOP_TIMEOUT_S = 5.0  # Added to the failover time, which bounds a master's handover.
+COMMAND_TIMEOUT_S = 10.0  # A command takes 1 ms, unless the machine is overloaded.
+SIGNAL_TIMEOUT_S = 5.0  # A signal takes microseconds, unless the machine is out of memory.
 
 STDERR_FILE = "stderr.txt"
 
@@ -45,16 +43,16 @@ BOOTSTRAP_CODE = (
     "import sys; sys.path[:] = {path!r}; from fakeserver.runtime.main import run_child;"
     " sys.exit(run_child({listener!r}))"
 )
-"""The child searches modules in the same folders as this process."""
+"""Runs a node with the same ``sys.path`` as this process."""
 
 
-def node_error(settings: NodeSettings, what: str) -> FakeTriadError:
-    """Return an error about a node. ``what`` completes the sentence, for example "is down."."""
-    return FakeTriadError(f"The {settings.role} {what}".rstrip())
+def node_error(settings: NodeSettings, problem: str) -> FakeTriadError:
+    """Build an error such as "The primary is down.", where ``problem`` follows the role."""
+    return FakeTriadError(f"The {settings.role} {problem}".rstrip())
 
 
 def startup_error(settings: NodeSettings, message: str, detail: str = "") -> FakeTriadError:
-    """Return the error for a node that did not start, with its own ``message`` if it left one."""
+    """Build the error for a failed startup, preferring the node's own ``message``."""
     default = (
         f"The {settings.role} at {format_server_name(settings.address)} did not start{detail}."
     )
@@ -62,10 +60,7 @@ def startup_error(settings: NodeSettings, message: str, detail: str = "") -> Fak
 
 
 class SubprocessNode:
-    """The process of one node. It exists from ``launch`` to ``kill`` or ``stop``.
-
-    ``is_in_process``: whether a command is faster than an HTTP request.
-    """
+    """Controls a node that runs in a child process."""
 
     is_in_process = False
 
@@ -78,23 +73,25 @@ class SubprocessNode:
         reaper: OrphanReaper | None,
         fork_server: Callable[[], ForkServer | None] = lambda: None,
     ) -> None:
+        """Prepare to run a node as a subprocess. Nothing starts until ``launch``."""
         self.settings = settings
         self._port = port
-        self._spawner = spawner
-        self._reaper = reaper
+        self._spawner = spawner  # Starts the process if there is no fork server.
+        self._reaper = reaper  # Kills the process if we die first.
         self._find_fork_server = fork_server
         self._process: subprocess.Popen[bytes] | ForkedProcess | None = None
         self._is_paused = self._is_ready = False
         self._stdout_buffer = b""
+        # Command IDs keep increasing across restarts, so that stale ones can be recognized.
         self._last_command_id = self._last_id_before_launch = 0
         self._responses: dict[int, dict[str, Any]] = {}
-        # A thread that waits for its reply also stores the replies for other threads.
+        # Guards the pipes. The thread that is reading also stores other threads' responses.
         self._lock = threading.RLock()
 
     @property
     def is_running(self) -> bool:
-        """Whether the process runs or is frozen."""
-        process = self._process  # another thread may be ending it
+        """Whether the process is alive, even if it is frozen."""
+        process = self._process  # Another thread may clear the attribute.
         return process is not None and process.poll() is None
 
     @property
@@ -104,13 +101,13 @@ class SubprocessNode:
 
     @property
     def pid(self) -> int | None:
-        """The process id; None while there is no process."""
+        """The process ID, or None if the node is down."""
         process = self._process
         return process.pid if process is not None and process.poll() is None else None
 
     @property
     def exit_message(self) -> str:
-        """What the node wrote to stderr since its last start: why it ended by itself, if so."""
+        """The node's stderr since its last start, which explains an unexpected exit."""
         try:
             path = Path(self.settings.folder) / STDERR_FILE
             return path.read_text(encoding="utf-8", errors="replace").strip()
@@ -118,8 +115,8 @@ class SubprocessNode:
             return ""
 
     def launch(self, faults: Sequence[Fault] = ()) -> None:
-        """Start the process with these faults, without waiting. Call ``wait_ready`` next."""
-        # Loaded late, so that the fork server starts earlier.
+        """Start the process and send it its settings and faults. Call ``wait_ready`` next."""
+        # Imported lazily, so that the fork server can start sooner.
         from fakeserver.faults.catalog import to_json
 
         self._clean_up_process()
@@ -128,36 +125,37 @@ class SubprocessNode:
             self._stdout_buffer = b""
             self._responses.clear()
             self._last_id_before_launch = self._last_command_id
-        folder = Path(self.settings.folder)
-        folder.mkdir(parents=True, exist_ok=True)
-        with open(folder / STDERR_FILE, "wb") as stderr:
-            self._process, parent = self._start_process(stderr.fileno())
-        start = {
+        state_dir = Path(self.settings.folder)
+        state_dir.mkdir(parents=True, exist_ok=True)
+        with open(state_dir / STDERR_FILE, "wb") as stderr:
+            self._process, parent_pid = self._start_process(stderr.fileno())
+        startup_message = {
             "settings": self.settings.to_json(),
-            "parent": parent,
+            "parent": parent_pid,
             "faults": [to_json(fault) for fault in faults],
         }
-        self._write_line(self._process, json.dumps(start))
+        self._write_line(self._process, json.dumps(startup_message))
         if self._reaper is not None:
             self._reaper.add(self._process.pid)
 
     def _start_process(self, stderr: int) -> tuple[subprocess.Popen[bytes] | ForkedProcess, int]:
-        """Start a process for the node. Return it and the process id of its parent."""
+        """Start a process, using the fork server if possible. Return it and its parent's PID."""
         listener = self._port.hand_over()
         try:
-            server = self._find_fork_server()
-            if server is not None and listener is not None:
+            fork_server = self._find_fork_server()
+            if fork_server is not None and listener is not None:
                 try:
-                    return server.spawn(stderr, listener.fileno()), server.pid
+                    return fork_server.spawn(stderr, listener.fileno()), fork_server.pid
                 except ForkServerError:
-                    pass  # continue as without a fork server
+                    pass  # Fall back to a new interpreter.
             return self._spawner.call(lambda: self._spawn(stderr, listener)), os.getpid()
         finally:
             if listener is not None:
-                # Otherwise the port would accept connections after the node has ended.
+                # Close our copy, or the port would accept connections after the node exits.
                 listener.close()
 
     def _spawn(self, stderr: int, listener: socket.socket | None) -> subprocess.Popen[bytes]:
+        """Start the node in a new Python interpreter that inherits the listening socket."""
         descriptor = None if listener is None else listener.fileno()
         program = BOOTSTRAP_CODE.format(path=module_search_path(), listener=descriptor)
         return start_dependent(
@@ -170,18 +168,19 @@ class SubprocessNode:
         )
 
     def wait_ready(self) -> None:
-        """Wait until the node serves its port. Raises FakeTriadError if it ended instead."""
+        """Wait until the node accepts requests. Raises FakeTriadError if it fails to start."""
         process = self._process
         assert process is not None
         assert process.stdout is not None
-        guard = threading.Timer(START_TIMEOUT_S, process.kill)
-        guard.name = "fakeserver start guard"
-        guard.start()
+        # readline() has no timeout, so unblock it by killing a process that hangs.
+        watchdog = threading.Timer(START_TIMEOUT_S, process.kill)
+        watchdog.name = "fakeserver start guard"
+        watchdog.start()
         try:
             line = process.stdout.readline()
         finally:
-            guard.cancel()
-            guard.join()
+            watchdog.cancel()
+            watchdog.join()
         if line.strip() != b"ready":
             process.wait(SIGNAL_TIMEOUT_S)
             self._clean_up_process()
@@ -192,20 +191,20 @@ class SubprocessNode:
     # --- commands ---------------------------------------------------------------------------------
 
     def execute(self, name: str, /, **arguments: object) -> dict[str, Any]:
-        """Send a command (see ``runtime.commands``), and return the reply.
+        """Send a command (see ``runtime.commands``), and return the response.
 
         Raises:
             ValueError: an argument is invalid.
-            NotImplementedError: the fault is not supported here.
-            FakeTriadError: the node has ended, or did not reply in time.
+            NotImplementedError: the fault is not supported on this platform.
+            FakeTriadError: the node has exited, or the command timed out.
         """
         return self.receive(self.send(name, **arguments))
 
     def send(self, name: str, /, **arguments: object) -> int:
-        """Send a command without waiting. Return the number to pass to ``receive``."""
+        """Write a command to the node's stdin. Return the ID to pass to ``receive``."""
         with self._lock:
             process = self._process
-            # Before the node is ready, another thread reads its output.
+            # Until the node is ready, ``wait_ready`` owns its stdout.
             if process is None or not self._is_ready:
                 raise node_error(self.settings, "is down.")
             self._last_command_id += 1
@@ -213,31 +212,35 @@ class SubprocessNode:
             self._write_line(process, json.dumps(command))
             return self._last_command_id
 
-    def receive(self, number: int, *, timeout_s: float = COMMAND_TIMEOUT_S) -> dict[str, Any]:
-        """Return the reply to a command, within ``limit_s`` seconds. Raises like ``execute``."""
+    def receive(self, command_id: int, *, timeout_s: float = COMMAND_TIMEOUT_S) -> dict[str, Any]:
+        """Wait for the response to a command from ``send``, and re-raise any error it reports."""
         deadline = now_s() + timeout_s
         with self._lock:
-            if number <= self._last_id_before_launch:
-                raise node_error(self.settings, "has ended. It was started again.")
-            while number not in self._responses:
-                reply = json.loads(self._read_line(deadline))
-                self._responses[reply["number"]] = reply
-            reply = self._responses.pop(number)
-        if "error" in reply:
-            raise (NotImplementedError if reply["is_unsupported"] else ValueError)(reply["error"])
-        return dict(reply)
+            if command_id <= self._last_id_before_launch:
+                raise node_error(self.settings, "was restarted before it responded.")
+            # Responses to other commands may arrive first. Store them for their callers.
+            while command_id not in self._responses:
+                response = json.loads(self._read_line(deadline))
+                self._responses[response["number"]] = response
+            response = self._responses.pop(command_id)
+        if "error" in response:
+            raise (NotImplementedError if response["is_unsupported"] else ValueError)(
+                response["error"]
+            )
+        return dict(response)
 
     def _read_line(self, deadline: float) -> bytes:
+        """Read one line from the node's stdout. Raises FakeTriadError on timeout or EOF."""
         while b"\n" not in self._stdout_buffer:
             process = self._process
             if process is None or process.stdout is None:
                 raise node_error(self.settings, "is down.")
             descriptor = process.stdout.fileno()
             if not wait_readable(descriptor, max(deadline - now_s(), 0.0)):
-                raise node_error(self.settings, "did not reply to a command in time.")
+                raise node_error(self.settings, "timed out on a command.")
             chunk = os.read(descriptor, 65536)
             if not chunk:
-                raise node_error(self.settings, f"has ended. {self.exit_message}")
+                raise node_error(self.settings, f"has exited. {self.exit_message}")
             self._stdout_buffer += chunk
         line, _, self._stdout_buffer = self._stdout_buffer.partition(b"\n")
         return line
@@ -245,12 +248,12 @@ class SubprocessNode:
     # --- signals ----------------------------------------------------------------------------------
 
     def kill_nowait(self) -> None:
-        """Send SIGKILL, which also ends a frozen process, without waiting."""
+        """Send SIGKILL, which also works on a frozen process, without waiting."""
         if self._process is not None:
             self._process.kill()
 
     def kill(self) -> None:
-        """Send SIGKILL. On return, the process has ended and its port refuses connections."""
+        """Send SIGKILL, and wait until the process has exited and its port is closed."""
         self.kill_nowait()
         if self._process is not None:
             self._process.wait(SIGNAL_TIMEOUT_S)
@@ -261,22 +264,22 @@ class SubprocessNode:
         if self._process is None or not self.is_running:
             self._clean_up_process()
             return
-        limit_s = STOP_TIMEOUT_S + self.settings.failover_s
+        timeout_s = STOP_TIMEOUT_S + self.settings.failover_s
         self._write_line(self._process, "stop")
-        # The timeout of Popen.wait never comes while freezegun stops the time.
+        # Poll, because Popen.wait never times out while a test uses freezegun.
         process = self._process
-        deadline = now_s() + limit_s
+        deadline = now_s() + timeout_s
         while process.poll() is None:
             if now_s() > deadline:
                 self.kill()
                 raise node_error(
-                    self.settings, f"was killed: it did not stop within {limit_s:g} s."
+                    self.settings, f"did not stop within {timeout_s:g} s and was killed."
                 )
             time.sleep(0.001)
         self._clean_up_process()
 
     def pause(self) -> None:
-        """Freeze the process. On return, it is frozen."""
+        """Freeze the process, and wait for that to take effect."""
         if not self.is_paused:
             self._set_frozen(is_frozen=True)
             self._is_paused = True
@@ -290,7 +293,7 @@ class SubprocessNode:
     def _set_frozen(self, *, is_frozen: bool) -> None:
         process = self._process
         if process is None or not self.is_running:
-            raise node_error(self.settings, "is down; only a running node can be frozen.")
+            raise node_error(self.settings, "is down and cannot be frozen.")
         set_frozen(process, is_frozen=is_frozen)
         if sys.platform == "linux":  # macOS has no waitid before Python 3.13
             self._wait_for_state_change(process, os.WSTOPPED if is_frozen else os.WCONTINUED)
@@ -299,10 +302,10 @@ class SubprocessNode:
     def _wait_for_state_change(process: subprocess.Popen[bytes] | ForkedProcess, flag: int) -> None:
         """Wait until the kernel reports that the process has stopped or continued."""
         deadline = now_s() + SIGNAL_TIMEOUT_S
-        check: Callable[[int], bool] = partial(poll_state_change, process.pid)
+        has_changed: Callable[[int], bool] = partial(poll_state_change, process.pid)
         if isinstance(process, ForkedProcess):
-            check = process.poll_state_change
-        while not check(flag):
+            has_changed = process.poll_state_change
+        while not has_changed(flag):
             if now_s() > deadline:
                 raise FakeTriadError(
                     f"Process {process.pid} ignored a signal for {SIGNAL_TIMEOUT_S:g} s."
@@ -316,20 +319,20 @@ class SubprocessNode:
             process.stdin.write(line.encode("utf-8") + b"\n")
             process.stdin.flush()
         except OSError as error:
-            # If the process has ended, the caller notices that when it waits.
+            # If the process has exited, the caller finds out when it waits for the response.
             if not is_closed_pipe(error):
                 raise
 
     def _clean_up_process(self) -> None:
+        """Unregister a process that has exited, and close its pipes."""
         process, self._process = self._process, None
         if process is None:
             return
         if self._reaper is not None:
             self._reaper.remove(process.pid)
-        # Another thread may be reading a reply. It notices the end of the process, and then the
-        # number of the descriptor may be used again.
+        # Wait for any reading thread to see EOF, or it could read from a reused file descriptor.
         with self._lock:
             for pipe in (process.stdin, process.stdout):
                 if pipe is not None:
-                    with suppress(OSError):  # a last command that the node did not read
+                    with suppress(OSError):  # Flushing an unread command fails.
                         pipe.close()

@@ -1,4 +1,4 @@
-"""Turn arguments or a license file into the addresses and settings of three nodes (T10-T13)."""
+"""Build the addresses and settings of three nodes from arguments or a license file."""
 
 from __future__ import annotations
 
@@ -27,17 +27,14 @@ StrPath = str | os.PathLike[str]
 LicenseFiles = StrPath | Sequence[StrPath]
 
 Address = tuple[str, int | None]
-"""A host and a port.
-
-Port 0 means any free port; None means the first free one of 27000 to 27009.
-"""
+"""A host and a port. Port 0 is any free port, and None is the first free one in 27000-27009."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TriadOptions:
-    """The arguments of ``FakeTriad`` that configure its nodes; see there.
+    """The ``FakeTriad`` arguments that configure the nodes, before validation.
 
-    ``is_on_network`` is for nodes that serve on the hosts of the license file.
+    With ``is_on_network``, nodes use the license file's hosts instead of loopback addresses.
     """
 
     features: Mapping[str, int] | None = None
@@ -59,9 +56,10 @@ class TriadConfig:
     """The configuration of a triad, from arguments or from a license file.
 
     Attributes:
-        addresses: in role order.
-        of_role: the members of ``NodeSettings`` that differ between the nodes.
-        common: those that are equal.
+        addresses: the nodes' addresses, in role order.
+        interval_s: the license file's HEARTBEAT_INTERVAL.
+        role_settings: the ``NodeSettings`` fields that differ between nodes, by role.
+        shared_settings: the ``NodeSettings`` fields that all nodes share.
     """
 
     features: Mapping[str, int]
@@ -75,22 +73,22 @@ class TriadConfig:
 
     @property
     def ttl_s(self) -> float:
-        """How long a lease lasts after a renewal, in seconds."""
+        """The lease TTL in seconds."""
         return float(self.shared_settings["ttl_s"])
 
-    def build_node_settings(self, *, role: str, **members: Any) -> NodeSettings:
-        """Return the settings of a node, given the values that are known only at the start."""
+    def build_node_settings(self, *, role: str, **fields: Any) -> NodeSettings:
+        """Build one node's settings. ``fields`` are the values that are only known at startup."""
         return NodeSettings(
-            role=role, **self.shared_settings, **self.role_settings.get(role, {}), **members
+            role=role, **self.shared_settings, **self.role_settings.get(role, {}), **fields
         )
 
 
 def build_triad_config(options: TriadOptions) -> TriadConfig:
-    """Check the arguments, and return the configuration of the triad.
+    """Validate the options, and build the triad's configuration.
 
     Raises:
         ValueError: an argument is out of range.
-        FakeTriadError: no triad can start with the license file.
+        FakeTriadError: the license file cannot be used for a triad.
     """
     heartbeat_s = _to_float_or_nan(options.heartbeat_s)
     if not heartbeat_s > 0:
@@ -100,20 +98,20 @@ def build_triad_config(options: TriadOptions) -> TriadConfig:
         raise ValueError(f"ttl_s must be a number of seconds, got {options.ttl_s!r:.60}.")
     if options.grants not in GRANT_MODES:
         raise ValueError(
-            f"grants must be one of {', '.join(GRANT_MODES)}, not {options.grants!r:.60}."
+            f"grants must be one of {', '.join(GRANT_MODES)}, got {options.grants!r:.60}."
         )
     config = (
         _config_from_arguments(options)
         if options.license_file is None
         else _config_from_license(options, options.license_file)
     )
-    interval_s = max(config.interval_s, 1.0)  # T10: 0 counts as 1
-    # The argument is for an interval of 20 s.
+    interval_s = max(config.interval_s, 1.0)  # HEARTBEAT_INTERVAL=0 is treated as 1 (T10).
+    # heartbeat_s represents the default interval of 20 s, so scale it to the actual interval.
     heartbeat_s *= interval_s / DEFAULT_HEARTBEAT_INTERVAL_S
     if ttl_s is not None:
         check_ttl(ttl_s, heartbeat_s, interval_s)
     options_file = config.options_file if options.options_file is None else options.options_file
-    common = {
+    shared_settings = {
         "features": config.features,
         "heartbeat_s": heartbeat_s,
         "interval_s": interval_s,
@@ -124,7 +122,7 @@ def build_triad_config(options: TriadOptions) -> TriadConfig:
         "software": f"fakeserver/{__version__}",
         "options_file": None if options_file is None else str(Path(options_file).absolute()),
     }
-    return replace(config, shared_settings=common)
+    return replace(config, shared_settings=shared_settings)
 
 
 def _to_float_or_nan(number: Any) -> float:
@@ -136,13 +134,14 @@ def _to_float_or_nan(number: Any) -> float:
     return value if math.isfinite(value) else math.nan
 
 
-# --- by arguments ---------------------------------------------------------------------------------
+# --- from arguments -------------------------------------------------------------------------------
 
 
 def _config_from_arguments(options: TriadOptions) -> TriadConfig:
+    """Configure a cluster without a license file, by default on free ports of 127.0.0.1."""
     features = validate_features(options.features)
     if options.hostids is not None:
-        raise ValueError("hostids are for a license_file; pass one, or omit hostids.")
+        raise ValueError("hostids can only be used together with license_file.")
     hosts = ("127.0.0.1",) * 3 if options.hosts is None else tuple(options.hosts)
     ports = (0, 0, 0) if options.ports is None else tuple(options.ports)
     _validate_addresses(hosts, ports)
@@ -154,39 +153,44 @@ def _config_from_arguments(options: TriadOptions) -> TriadConfig:
 
 
 def validate_features(features: Mapping[str, int] | None) -> dict[str, int]:
-    """Return the seats of each pool. Raises ValueError for an invalid number of seats."""
-    # May have any type in untyped programs.
-    given: Any = features or {}
-    if not isinstance(given, Mapping):
-        got = f"{given!r:.80}"
-        raise ValueError(  # noqa: TRY004 - one class for all wrong arguments
-            f'features must be names with numbers of seats, such as {{"X": 5}}, not {got}.'
+    """Return the seat count per feature, checking that each is a positive whole number.
+
+    Raises ValueError if one is not, or if the total does not fit in memory.
+    """
+    # Callers without type checking may pass anything.
+    unchecked: Any = features or {}
+    if not isinstance(unchecked, Mapping):
+        got = f"{unchecked!r:.80}"
+        raise ValueError(  # noqa: TRY004 - all invalid arguments raise ValueError
+            f'features must map names to seat counts, such as {{"X": 5}}, got {got}.'
         )
-    pools: dict[str, int] = {}
-    for feature, seats in given.items():
+    seat_counts: dict[str, int] = {}
+    for feature, seats in unchecked.items():
         number = _to_float_or_nan(seats)
-        if not number >= 1 or number != int(number):
-            raise ValueError(f"features[{feature!r}] must be a number of seats, not {seats!r:.60}.")
-        pools[feature] = int(number)
-    if shortage := describe_memory_shortage(sum(pools.values())):
-        raise ValueError(f"features name {shortage}.")
-    return pools
+        if not number >= 1 or number != int(number):  # Also rejects NaN.
+            raise ValueError(
+                f"features[{feature!r}] must be a positive integer, got {seats!r:.60}."
+            )
+        seat_counts[feature] = int(number)
+    if shortage := describe_memory_shortage(sum(seat_counts.values())):
+        raise ValueError(f"Invalid features: {shortage}.")
+    return seat_counts
 
 
 def _validate_addresses(hosts: Sequence[str], ports: Sequence[int | None]) -> None:
     for host in hosts:
         check_loopback(host)
     if len(hosts) != 3 or len(ports) != 3:
-        raise ValueError(f"A triad has 3 hosts and 3 ports, got {len(hosts)} and {len(ports)}.")
+        raise ValueError(f"A triad needs 3 hosts and 3 ports, got {len(hosts)} and {len(ports)}.")
 
 
-# --- by license file ------------------------------------------------------------------------------
+# --- from a license file --------------------------------------------------------------------------
 
 
 def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> TriadConfig:
-    """Configure the triad by the SERVER lines of its license files.
+    """Configure the triad from the SERVER lines of its license files.
 
-    The order of the first file's lines is also that of ``hosts``, ``ports`` and ``hostids``.
+    ``hosts``, ``ports`` and ``hostids`` follow the order of the lines in the first file.
     """
     from fakeserver.model.license_files import resolve_server_order
     from palserver.licensing.rules.pool_lines import build_pool_lines
@@ -195,30 +199,30 @@ def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> T
         raise ValueError("Use either features or license_file, not both.")
     paths = _resolve_license_paths(license_file)
     files = [read_triad_license(path) for path in paths]
-    machines = files[0].servers
-    addresses = _choose_addresses(machines, options)
-    order, agree = resolve_server_order(files)
-    at = [machines.index(server) for server in order]
-    hostids = options.hostids or [server.hostid for server in machines]
+    servers = files[0].servers
+    addresses = _choose_addresses(servers, options)
+    role_order, files_agree = resolve_server_order(files)
+    line_indexes = [servers.index(server) for server in role_order]
+    hostids = options.hostids or [server.hostid for server in servers]
     if len(hostids) != 3:
-        raise ValueError(f"A triad has three host IDs, not {len(hostids)}.")
+        raise ValueError(f"A triad needs three host IDs, got {len(hostids)}.")
     pools = build_pool_lines(files[0], strict=False)
     features = {feature: sum(line.seats for line in lines) for feature, lines in pools.items()}
     if shortage := describe_memory_shortage(sum(features.values())):
-        raise FakeTriadError(f"{files[0].path} licenses {shortage}.")
+        raise FakeTriadError(f"{files[0].path}: {shortage}.")
     return TriadConfig(
         features=features,
-        addresses=tuple(addresses[index] for index in at),
+        addresses=tuple(addresses[index] for index in line_indexes),
         primary_is_master=files[0].primary_is_master,
         interval_s=float(files[0].heartbeat_interval_s),
         role_settings={
             role.value: {
                 "license_file": paths[index % len(paths)],
                 "hostids": tuple(hostids[index].split()),
-                "names": (machines[index].host,),
-                "has_order_mismatch": not agree,
+                "names": (servers[index].host,),
+                "has_order_mismatch": not files_agree,
             }
-            for role, index in zip(Role, at, strict=True)
+            for role, index in zip(Role, line_indexes, strict=True)
         },
         options_file=_find_vendor_options(files[0]),
         license_text=files[0].text,
@@ -226,67 +230,69 @@ def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> T
 
 
 def _resolve_license_paths(license_file: LicenseFiles) -> list[str]:
-    given = [license_file] if isinstance(license_file, str | os.PathLike) else list(license_file)
-    if len(given) not in {1, 3}:
-        raise ValueError(f"license_file must be one file, or one for each node, got {len(given)}.")
-    return [str(Path(path).absolute()) for path in given]
+    paths = [license_file] if isinstance(license_file, str | os.PathLike) else list(license_file)
+    if len(paths) not in {1, 3}:
+        raise ValueError(f"license_file must be one file or one per node, got {len(paths)}.")
+    return [str(Path(path).absolute()) for path in paths]
 
 
 def read_triad_license(path: str) -> LicenseFile:
-    """Read a license file with three SERVER lines.
+    """Parse a license file, and check that it is for a three-server cluster.
 
     Raises:
-        FakeTriadError: the SERVER lines do not define a triad (T12).
+        FakeTriadError: the SERVER lines do not define a triad.
         LicenseFileError: the file cannot be read.
     """
     from fakeserver.model.license_files import validate_triad_license
     from palclient.licenses.file.reader import read_license_file
 
-    read = read_license_file(path)
-    reason = validate_triad_license(read)
-    if reason is not None:
-        raise FakeTriadError(str(reason))
-    return read
+    parsed = read_license_file(path)
+    rejection = validate_triad_license(parsed)
+    if rejection is not None:
+        raise FakeTriadError(str(rejection))
+    return parsed
 
 
-def _choose_addresses(machines: Sequence[ServerLine], options: TriadOptions) -> list[Address]:
+def _choose_addresses(servers: Sequence[ServerLine], options: TriadOptions) -> list[Address]:
     if options.is_on_network:
-        return [(server.host, server.port) for server in machines]
-    hosts = _map_to_loopback(machines) if options.hosts is None else list(options.hosts)
-    ports = [server.port for server in machines] if options.ports is None else list(options.ports)
+        return [(server.host, server.port) for server in servers]
+    hosts = _map_to_loopback(servers) if options.hosts is None else list(options.hosts)
+    ports = [server.port for server in servers] if options.ports is None else list(options.ports)
     _validate_addresses(hosts, ports)
     return list(zip(hosts, ports, strict=True))
 
 
 def format_loopback_notice(license_file: str) -> str:
-    """Return a line that lists the hosts replaced by loopback addresses; empty for none."""
+    """Tell the user which hosts are mapped to loopback addresses. Empty if there are none."""
     servers = read_triad_license(license_file).servers
-    played = dict(zip([server.host for server in servers], _map_to_loopback(servers), strict=True))
-    moved = ", ".join(f"{host} on {at}" for host, at in played.items() if host != at)
-    return moved and (
-        f"Playing {moved}, for this machine only. To serve on the network, run `python -m"
-        " fakeserver --license FILE --listen` on each host."
+    hosts = dict(zip([server.host for server in servers], _map_to_loopback(servers), strict=True))
+    remapped = ", ".join(
+        f"{host} on {address}" for host, address in hosts.items() if host != address
+    )
+    return remapped and (
+        f"Simulating {remapped}. Only this machine can connect. To serve on the network, run"
+        " `python -m fakeserver --license FILE --listen` on each host."
     )
 
 
 def list_file_warnings(options_file: str | None, license_file: str | None) -> list[str]:
-    """Return the problems of the nodes' options file, and what they do not enforce of both."""
+    """List invalid lines in the options file, and settings that the fake server ignores."""
     from fakeserver.model.license_files import list_unenforced_settings
 
     try:
-        read = read_triad_license(license_file) if license_file else None
-        if options_file is None and read:
-            options_file = _find_vendor_options(read)
+        parsed_license = read_triad_license(license_file) if license_file else None
+        if options_file is None and parsed_license:
+            options_file = _find_vendor_options(parsed_license)
         options = read_options(options_file)
     except (FakeTriadError, LicenseFileError):
-        # The nodes refuse a file that cannot be read, and give the reason.
+        # The nodes report unreadable files themselves when they start.
         return []
     problems = [f"{options_file}, {problem}" for problem in options.problems] if options else []
-    return problems + list_unenforced_settings(read, options)
+    return problems + list_unenforced_settings(parsed_license, options)
 
 
 def _map_to_loopback(servers: Sequence[ServerLine]) -> list[str]:
-    """Return a loopback address for each server: its own, if that is a loopback address."""
+    """Assign a loopback address to each server that does not already have one."""
     return [
         server.host if is_loopback(server.host) else f"127.0.0.{number}"
         for number, server in enumerate(servers, start=1)
@@ -295,6 +301,6 @@ def _map_to_loopback(servers: Sequence[ServerLine]) -> list[str]:
 
 def _find_vendor_options(license_file: LicenseFile) -> str | None:
     """Return the path of the options file in the VENDOR line, if the file exists."""
-    named: Iterable[str] = (vendor.options for vendor in license_file.vendors if vendor.options)
-    paths = (Path(license_file.path or "").parent / name for name in named)
+    names: Iterable[str] = (vendor.options for vendor in license_file.vendors if vendor.options)
+    paths = (Path(license_file.path or "").parent / name for name in names)
     return next((str(path) for path in paths if path.is_file()), None)

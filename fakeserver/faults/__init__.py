@@ -1,7 +1,16 @@
 """Fault definitions, one per module, and the injector that applies them.
 
-Belongs here: a fault with its settings and its behavior, its line in the catalog, what plays it.
-Does not: killing and freezing processes (`backends`). docs/project/add-a-fault.md adds a fault.
+See docs/project/add-a-fault.md. Killing and freezing processes belongs in `backends`. These modules
+support the faults:
+
+behavior            what a fault can change
+settings            validators for fault settings
+catalog             the registry of faults, and their JSON form
+named               the classes that this package exports
+injector            applies the active faults to a node
+connections         slow responses and blocked ports
+failpoints          the protocol steps at which a node can crash
+synthetic_holders   seats held without a client
 """
 
 from typing import TYPE_CHECKING
@@ -59,7 +68,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import the names on first use: a node needs none of them."""
+        """Import public names lazily, since node subprocesses do not need them."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from fakeserver.faults import catalog, named

@@ -1,7 +1,7 @@
-"""What a fault can change about its node.
+"""The effects that a fault can have on its node.
 
-A fault is a value, and its ``behavior()`` returns what it changes. ``injector`` combines the
-behaviors of all active faults and applies them.
+A fault is an immutable value whose ``behavior()`` describes its effects. ``injector`` combines and
+applies the behaviors of all active faults.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class PortState(Enum):
 
 
 class Ending(Enum):
-    """What happens to a connection after a reply."""
+    """What happens to a connection after a response."""
 
     KEEP = "stays open"
     CLOSE = "is closed"
@@ -45,13 +45,13 @@ class Delay:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delivery:
-    """How one reply is sent.
+    """How to send one response.
 
     Attributes:
-        data: the bytes to send, at first those of the reply.
-        delay: time before the first byte; None for no delay.
-        interval_s: seconds between single bytes; 0 sends all at once.
-        ending: what happens to the connection afterwards.
+        data: the bytes to send, initially the unmodified response.
+        delay: the delay before the first byte, if any.
+        interval_s: seconds between bytes; 0 sends them all together.
+        ending: what happens to the connection afterward.
     """
 
     data: bytes
@@ -62,7 +62,7 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Signing:
-    """How a node signs its replies. The defaults are correct signatures.
+    """How a node signs its responses. The defaults produce valid signatures.
 
     Attributes:
         is_enabled: False omits the signature.
@@ -79,13 +79,13 @@ class Signing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tls:
-    """How a node encrypts new connections. The defaults are a valid certificate.
+    """How a node encrypts new connections. The defaults produce a valid certificate.
 
     Attributes:
         is_enabled: False serves plain HTTP.
         host: the host that the certificate is for; empty for the node's own.
         not_after: when the certificate expires; None for the distant future.
-        is_trusted: whether the triad's own authority issues it.
+        is_trusted: whether the triad's CA issues it.
     """
 
     is_enabled: bool = True
@@ -96,29 +96,29 @@ class Tls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Behavior:
-    """What one fault changes. The defaults change nothing.
+    """The effects of one fault. The defaults have no effect.
 
     Attributes:
         port: what happens to new connections.
-        is_silent: requests of clients are read, but not executed or answered.
-        answer: returns an answer to a client instead of the node's, given the request and the
-            true status of the node, or None to let the node answer.
-        deliver: changes how a reply is sent to a client.
-        loses_reply: whether the reply to this request is lost, after the node has executed it.
-        loses_peer_reply: whether the reply to a peer's message is lost, after the node has acted.
-        second_seat: whether a second seat is taken after this answer to a checkout.
-        is_isolated: all messages between this node and its peers are lost.
-        lost_to: the peer that does not get this node's messages.
-        lost_from: the peer whose messages do not arrive.
-        peer_delay: delay of messages and replies to peers.
-        clock_rate: rate of the node's clock; 1.0 is correct.
+        is_silent: client requests are read, but not processed, and get no response.
+        answer: given a client's request and the node's actual status, returns a substitute
+            response, or None to let the node handle the request.
+        deliver: changes how a response is sent to a client.
+        loses_reply: returns whether to drop the response after processing a client's request.
+        loses_peer_reply: returns whether to drop the response after processing a peer's message.
+        second_seat: given a checkout and its response, returns whether to count it twice.
+        is_isolated: all messages to and from peers are dropped.
+        lost_to: messages to this peer are dropped.
+        lost_from: messages from this peer are dropped.
+        peer_delay: the delay for messages and responses to peers.
+        clock_rate: the speed of the node's clock; 1.0 is normal.
         is_disk_full: all writes fail.
-        expired: the feature whose license has expired.
-        filled: the feature whose free seats are taken, and the id of the checkout that takes them.
-        failpoint: the name of the place at which the process kills itself, and what finds it.
-        signing: how replies are signed, in a triad with ``signed=True``.
+        expired: a feature to treat as expired.
+        filled: a feature whose free seats are all taken, and the checkout ID to use for them.
+        failpoint: the name and matcher of a failpoint at which the node crashes.
+        signing: how responses are signed, in a triad with ``signed=True``.
         tls: how new connections are encrypted, in a triad with ``tls=True``.
-        ends_with_process: the fault ends with the process; a restarted node does not get it again.
+        ends_with_process: the fault is cleared when the node restarts.
     """
 
     port: PortState = PortState.OPEN
@@ -144,12 +144,12 @@ class Behavior:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerFilter:
-    """What happens to messages between a node and its peers.
+    """Which messages between a node and its peers are dropped or delayed.
 
     Attributes:
-        lost_to: the peers that do not get this node's messages.
-        lost_from: the peers whose messages do not arrive.
-        delay: the delay of messages and replies; None for no delay.
+        lost_to: messages to these peers are dropped.
+        lost_from: messages from these peers are dropped.
+        delay: the delay for messages and responses, if any.
     """
 
     lost_to: frozenset[Role] = frozenset()
@@ -159,11 +159,11 @@ class PeerFilter:
 
 def build_peer_filter(behaviors: Sequence[Behavior]) -> PeerFilter:
     """Combine the effects of a node's faults on its links."""
-    isolated_from = frozenset(Role if any(each.is_isolated for each in behaviors) else ())
+    isolated_from = frozenset(Role if any(fault.is_isolated for fault in behaviors) else ())
     return PeerFilter(
-        lost_to=isolated_from | {each.lost_to for each in behaviors if each.lost_to},
-        lost_from=isolated_from | {each.lost_from for each in behaviors if each.lost_from},
-        delay=next((each.peer_delay for each in behaviors if each.peer_delay), None),
+        lost_to=isolated_from | {fault.lost_to for fault in behaviors if fault.lost_to},
+        lost_from=isolated_from | {fault.lost_from for fault in behaviors if fault.lost_from},
+        delay=next((fault.peer_delay for fault in behaviors if fault.peer_delay), None),
     )
 
 
@@ -174,7 +174,7 @@ class Fault(Protocol):
 
     @property
     def name(self) -> str:
-        """The name by which the fault was played."""
+        """The name or alias under which the fault was injected."""
 
     def behavior(self) -> Behavior:
-        """Return what the fault changes. The node calls this once each time it gets the fault."""
+        """Return the fault's effects. The node calls this once per injection."""

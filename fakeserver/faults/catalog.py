@@ -1,7 +1,7 @@
-"""The catalog of all faults, and their JSON.
+"""The registry of faults, and their JSON form.
 
-Apart from its own file, a fault needs only a line in ``FaultMethods``. That line gives it a name, a
-method of ``FakeNode`` with typed settings, a path in the control API and a typed command.
+To register a fault, add a line to ``FaultMethods``. That gives it a name, a typed ``FakeNode``
+method, a control API path and an interactive command.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number"}
 
 
 class AcceptsFaults(Protocol):
-    """Where faults can be played: a ``FakeNode``."""
+    """The part of ``FakeNode`` that ``Method`` needs."""
 
     def add(self, new: Fault) -> None:
-        """Play a fault."""
+        """Inject a fault."""
 
 
 class Method(Generic[P]):
-    """A method that plays a fault. Its parameters are those of the fault's class."""
+    """A descriptor that exposes a fault class as a method that injects the fault."""
 
     def __init__(self, shape: Callable[P, Fault]) -> None:
         self._fault_class = shape
@@ -109,7 +109,7 @@ class FaultMethods:
     plain = Method(Plain)
     stall_handshake = Method(StallHandshake)
 
-    # Older names. ``Fault.name`` is the name by which the fault was played.
+    # Aliases. ``Fault.name`` records which name was used.
     blackhole = Method(Timeout)
     slow = Method(Latency)
     drip = Method(Slicer)
@@ -118,36 +118,38 @@ class FaultMethods:
 
 
 FAULTS: dict[str, type[Fault]] = {
-    "partition": Partition,  # of two nodes at once: ``FakeTriad.partition``
-    **{name: each.fault for name, each in vars(FaultMethods).items() if isinstance(each, Method)},
+    "partition": Partition,  # Involves two nodes; see ``FakeTriad.partition``.
+    **{name: attr.fault for name, attr in vars(FaultMethods).items() if isinstance(attr, Method)},
 }
-"""Each name, and the class of its fault."""
+"""Fault classes by name, including aliases."""
 
 
-# --- the faults of one node -----------------------------------------------------------------------
+# --- a node's active faults -----------------------------------------------------------------------
 
 
 def fault_key(fault: Fault) -> tuple[type[Fault], str]:
-    """Return the key of a fault. A node has one fault for each key, the latest."""
+    """Return a fault's class and target. A node only keeps the latest fault for each key."""
     targets = [str(getattr(fault, target)) for target in TARGET_SETTINGS if hasattr(fault, target)]
     return type(fault), "".join(targets)
 
 
 def with_default_id(fault: Fault, new_id: str) -> Fault:
-    """Fill in the setting ``id``, if the fault has one and it is empty."""
+    """Return the fault with its ``id`` set to ``new_id``, if it has an empty one."""
     return replace(fault, id=new_id) if getattr(fault, "id", None) == "" else fault
 
 
 def with_fault(faults: Iterable[Fault], new: Fault) -> tuple[Fault, ...]:
-    """Return the faults with one more."""
-    return (*(each for each in faults if fault_key(each) != fault_key(new)), new)
+    """Return ``faults`` with ``new`` appended, replacing any fault with the same key."""
+    return (*(fault for fault in faults if fault_key(fault) != fault_key(new)), new)
 
 
 def without_fault(faults: Iterable[Fault], name: str, target: str = "") -> tuple[Fault, ...]:
-    """Return the faults without those of this name, or only without that for ``target``."""
-    shape = FAULTS.get(name)
+    """Return ``faults`` minus the named fault, for one ``target`` or for all if it is empty."""
+    fault_class = FAULTS.get(name)
     return tuple(
-        each for each in faults if type(each) is not shape or target not in {"", fault_key(each)[1]}
+        fault
+        for fault in faults
+        if type(fault) is not fault_class or target not in {"", fault_key(fault)[1]}
     )
 
 
@@ -155,68 +157,68 @@ def without_fault(faults: Iterable[Fault], name: str, target: str = "") -> tuple
 
 
 def read_fault(name: str, settings: Mapping[str, object]) -> Fault:
-    """Read a fault.
+    """Create a fault from its name and user-supplied settings, validating both.
 
     Raises:
         ValueError: the name is unknown, or a setting is missing, unknown or out of range.
     """
-    shape = FAULTS.get(name)
-    if shape is None:
-        raise ValueError(f"There is no fault {name!r:.60}; there are {', '.join(FAULTS)}.")
-    readers = _get_validators(shape)
-    unknown = [setting for setting in settings if setting not in readers]
+    fault_class = FAULTS.get(name)
+    if fault_class is None:
+        raise ValueError(f"Unknown fault {name!r:.60}. Available faults: {', '.join(FAULTS)}.")
+    validators = _get_validators(fault_class)
+    unknown = [setting for setting in settings if setting not in validators]
     if unknown:
-        known = ", ".join(readers) or "nothing"
-        raise ValueError(f"{name} does not take {unknown[0]!r:.60}; it takes {known}.")
-    needed = [each.name for each in fields(shape) if each.default is MISSING]
-    missing = [setting for setting in needed if setting not in settings]
+        known = ", ".join(validators) or "none"
+        raise ValueError(f"{name} has no setting {unknown[0]!r:.60}. Valid settings: {known}.")
+    required = [field.name for field in fields(fault_class) if field.default is MISSING]
+    missing = [setting for setting in required if setting not in settings]
     if missing:
-        raise ValueError(f"{name} needs {', '.join(missing)}.")
-    given = {setting: readers[setting](value, setting) for setting, value in settings.items()}
-    return shape(**given | {"name": name})
+        raise ValueError(f"{name} requires {', '.join(missing)}.")
+    values = {setting: validators[setting](value, setting) for setting, value in settings.items()}
+    return fault_class(**values | {"name": name})
 
 
 def to_json(fault: Fault) -> dict[str, object]:
-    """Return the fault's name and settings as JSON members; ``from_json`` reads them back."""
+    """Serialize a fault's name and settings for ``from_json``."""
     settings = {setting: getattr(fault, setting) for setting in _get_validators(type(fault))}
     return {"name": fault.name, "settings": settings}
 
 
 def from_json(members: Mapping[str, Any]) -> Fault:
-    """Read what ``to_json`` wrote. Raises ValueError as ``read_fault`` does."""
+    """Deserialize the output of ``to_json``. Raises ValueError if it is invalid."""
     return read_fault(members["name"], members["settings"])
 
 
 def describe_faults() -> list[dict[str, object]]:
-    """Return each fault once, without its older names: see ``_describe_fault``."""
+    """Describe every fault for the control API, omitting aliases."""
     names: dict[type[Fault], str] = {}
-    for name, shape in FAULTS.items():
-        names.setdefault(shape, name)
-    return [_describe_fault(name, shape) for shape, name in names.items()]
+    for name, fault_class in FAULTS.items():
+        names.setdefault(fault_class, name)
+    return [_describe_fault(name, fault_class) for fault_class, name in names.items()]
 
 
-def _describe_fault(name: str, shape: type[Fault]) -> dict[str, object]:
-    """Return a fault's name, its effect in one line, and its settings in JSON Schema terms."""
-    types, readers = get_type_hints(shape), _get_validators(shape)
+def _describe_fault(name: str, fault_class: type[Fault]) -> dict[str, object]:
+    """Describe a fault for API clients: its name, a summary, and a JSON Schema per setting."""
+    types, validators = get_type_hints(fault_class), _get_validators(fault_class)
     settings: dict[str, dict[str, object]] = {}
-    for each in fields(shape):
-        if each.name in readers:
+    for field in fields(fault_class):
+        if field.name in validators:
             # The first argument: ``int`` of ``int | None``, a text of ``Literal``.
-            kind = (get_args(types[each.name]) or (types[each.name],))[0]
-            settings[each.name] = {
+            kind = (get_args(types[field.name]) or (types[field.name],))[0]
+            settings[field.name] = {
                 "type": _TYPE_NAMES.get(kind, "string"),
-                **({"enum": words} if (words := choices(readers[each.name])) else {}),
-                **({} if each.default is MISSING else {"default": each.default}),
+                **({"enum": words} if (words := choices(validators[field.name])) else {}),
+                **({} if field.default is MISSING else {"default": field.default}),
             }
-    required = [each for each, setting in settings.items() if "default" not in setting]
-    effect = (shape.__doc__ or "").partition("\n")[0].replace("``", "")
-    return {"name": name, "effect": effect, "settings": settings, "required": required}
+    required = [setting for setting, schema in settings.items() if "default" not in schema]
+    summary = (fault_class.__doc__ or "").partition("\n")[0].replace("``", "")
+    return {"name": name, "effect": summary, "settings": settings, "required": required}
 
 
 @cache
-def _get_validators(shape: type[Fault]) -> Mapping[str, Reader]:
-    """Return the settings of a fault, each with its reader."""
-    hints = get_type_hints(shape, include_extras=True)
+def _get_validators(fault_class: type[Fault]) -> Mapping[str, Reader]:
+    """Return the validator for each of a fault's settings, from its ``Annotated`` type."""
+    hints = get_type_hints(fault_class, include_extras=True)
     return {
-        name: each.__metadata__[0] for name, each in hints.items() if hasattr(each, "__metadata__")
+        name: hint.__metadata__[0] for name, hint in hints.items() if hasattr(hint, "__metadata__")
     }

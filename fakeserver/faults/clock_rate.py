@@ -8,7 +8,7 @@ from typing import Annotated
 from fakeserver.faults.behavior import Behavior
 from fakeserver.faults.settings import number
 
-# A clock that runs faster leaves a node no time between two heartbeats.
+# At higher rates, a node could not keep up with its own heartbeats.
 MAX_RATE = 100.0
 
 
@@ -23,5 +23,5 @@ class ClockRate:
     name: str = "clock_rate"
 
     def behavior(self) -> Behavior:
-        """Change the rate."""
+        """Scale the clock speed."""
         return Behavior(clock_rate=self.rate)

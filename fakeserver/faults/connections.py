@@ -1,4 +1,4 @@
-"""Apply faults to connections: how replies are sent, and what happens to new connections."""
+"""Connection-level faults: delayed or truncated responses, and blocked ports."""
 
 from __future__ import annotations
 
@@ -15,18 +15,17 @@ from fakeserver.http.server import PEER_PATH, HttpConnection, HttpServer
 
 
 class FaultyTransport:
-    """Sends replies as the active faults require.
+    """Sends responses subject to the active faults.
 
-    ``plan`` returns the delivery of a reply, given its bytes and ``to_peer``, or None if the reply
-    is lost.
+    ``plan_delivery(data, to_peer=...)`` returns how to send a response, or None to drop it.
     """
 
-    def __init__(self, plan: Callable[..., Delivery | None]) -> None:
-        self._plan_delivery = plan
+    def __init__(self, plan_delivery: Callable[..., Delivery | None]) -> None:
+        self._plan_delivery = plan_delivery
         self._pending: set[DelayedResponseWriter] = set()
 
     def send(self, connection: HttpConnection, data: bytes) -> None:
-        """Send the reply to the connection's request."""
+        """Send the response to the connection's current request."""
         request = connection.request
         to_peer = request is not None and request.path.startswith(PEER_PATH)
         delivery = self._plan_delivery(data, to_peer=to_peer)
@@ -34,13 +33,13 @@ class FaultyTransport:
             DelayedResponseWriter(connection, delivery, self._pending).start()
 
     def flush(self) -> None:
-        """Send all pending replies at once."""
-        for reply in tuple(self._pending):
-            reply.flush()
+        """Send all delayed responses immediately."""
+        for writer in tuple(self._pending):
+            writer.flush()
 
 
 class DelayedResponseWriter:
-    """Sends one reply. It is in ``pending`` while it waits for a timer."""
+    """Writes one response, late or byte by byte. It is in ``pending`` while it waits."""
 
     def __init__(
         self, connection: HttpConnection, delivery: Delivery, pending: set[DelayedResponseWriter]
@@ -52,11 +51,11 @@ class DelayedResponseWriter:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Send the reply, after its delay."""
+        """Start sending the response after its delay."""
         self._send_after(sample_delay_s(self._delivery.delay))
 
     def flush(self) -> None:
-        """Send the rest at once."""
+        """Send the remaining bytes now, then keep, close or reset the connection."""
         self._cancel()
         self._connection.transport.write(self._delivery.data[self._sent_bytes :])
         if self._delivery.ending is Ending.KEEP:
@@ -97,20 +96,23 @@ class FaultyPort:
         self._state = PortState.OPEN
         self._backlog_sockets: list[socket.socket] = []
 
-    async def set_state(self, wanted: PortState) -> None:
-        """Change the port. Raises NotImplementedError for UNANSWERED if this is not Linux."""
-        if wanted is self._state:
+    async def set_state(self, state: PortState) -> None:
+        """Make the port accept, refuse or ignore new connections, to simulate a network fault.
+
+        Raises NotImplementedError for UNANSWERED on platforms other than Linux.
+        """
+        if state is self._state:
             return
-        if wanted is PortState.UNANSWERED and sys.platform != "linux":
+        if state is PortState.UNANSWERED and sys.platform != "linux":
             raise NotImplementedError(
-                "drop_syn needs Linux, which ignores new connections while the backlog is full; "
-                "use timeout or down."
+                "drop_syn is only supported on Linux, which drops new connections when the backlog"
+                " is full. Use the timeout or down fault instead."
             )
         self.close()
-        self._state = wanted
-        if wanted is PortState.OPEN:
+        self._state = state
+        if state is PortState.OPEN:
             await self._server.open(bind_socket(*self._server.address))
-        elif wanted is PortState.UNANSWERED:
+        elif state is PortState.UNANSWERED:
             await self._fill_backlog()
         else:
             for connection in tuple(self._server.connections):
@@ -119,12 +121,12 @@ class FaultyPort:
     def close(self) -> None:
         """Refuse new connections."""
         self._server.close_port()
-        for each in self._backlog_sockets:
-            each.close()
+        for sock in self._backlog_sockets:
+            sock.close()
         self._backlog_sockets.clear()
 
     async def _fill_backlog(self) -> None:
-        """Listen with a backlog of one connection, and fill it, so that the kernel drops others."""
+        """Fill a one-connection listen backlog, so that the kernel drops further SYN packets."""
         listener = bind_socket(*self._server.address)
         listener.listen(0)
         filler = socket.socket(listener.family, socket.SOCK_STREAM)
@@ -135,7 +137,7 @@ class FaultyPort:
 
 
 def sample_delay_s(delay: Delay | None) -> float:
-    """Return a delay in seconds, with its random part."""
+    """Return a delay in seconds, including random jitter."""
     return 0.0 if delay is None else delay.minimum_s + random.uniform(0, delay.jitter_s)
 
 

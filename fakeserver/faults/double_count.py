@@ -1,4 +1,4 @@
-"""``double_count``: FLEXnet's second seat after a reconnect."""
+"""``double_count``: imitate a FLEXnet bug that uses a second seat after a reconnect."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from palserver.model.requests import Checkout
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DoubleCount:
-    """Count a second seat for a client that requests its checkout again.
+    """Use up a second seat when a client repeats its checkout.
 
-    Healing the fault frees the second seat.
+    Healing the fault releases the second seat.
     """
 
     name: str = "double_count"
 
     def behavior(self) -> Behavior:
         """Take a second seat after each checkout that found an existing lease."""
-        return Behavior(second_seat=_is_held_already)
+        return Behavior(second_seat=_is_repeated_checkout)
 
 
-def _is_held_already(_request: Checkout, answer: Answer) -> bool:
-    return answer.status == 200
+def _is_repeated_checkout(_request: Checkout, response: Answer) -> bool:
+    return response.status == 200  # A new checkout gets 201.

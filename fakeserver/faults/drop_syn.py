@@ -1,4 +1,4 @@
-"""``drop_syn``: leave connection attempts unanswered."""
+"""``drop_syn``: make connection attempts hang."""
 
 from __future__ import annotations
 
@@ -17,5 +17,5 @@ class DropSyn:
     name: str = "drop_syn"
 
     def behavior(self) -> Behavior:
-        """Block the port; no peer message gets through."""
+        """Ignore connections and requests, and block peer messages."""
         return Behavior(port=PortState.UNANSWERED, is_silent=True, is_isolated=True)

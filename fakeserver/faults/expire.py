@@ -1,4 +1,4 @@
-"""``expire``: let a license run out."""
+"""``expire``: treat a feature's license as expired."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from fakeserver.faults.settings import Text
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expire:
-    """Refuse new checkouts of ``feature`` as expired while this node is master.
+    """Deny new checkouts of ``feature`` as expired while this node is master.
 
     Existing leases are still renewed. ``FakeTriad.expire`` injects it on all three nodes.
     """

@@ -1,4 +1,4 @@
-"""``expired_certificate``: show a certificate that has expired."""
+"""``expired_certificate``: present an expired TLS certificate."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from fakeserver.faults.behavior import Behavior, Tls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpiredCertificate:
-    """Show a certificate that has expired.
+    """Present an expired certificate.
 
-    For a triad with ``tls=True``.
+    Requires a triad with ``tls=True``.
     """
 
     name: str = "expired_certificate"

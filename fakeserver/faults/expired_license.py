@@ -1,4 +1,4 @@
-"""``expired_license``: grant seats under a license that has expired."""
+"""``expired_license``: grant seats under an expired license."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from fakeserver.faults.behavior import Behavior, Signing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpiredLicense:
-    """Grant seats under a license that has expired.
+    """Grant seats under an expired license.
 
-    For a triad with ``signed=True``.
+    Requires a triad with ``signed=True``.
     """
 
     name: str = "expired_license"

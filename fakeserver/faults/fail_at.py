@@ -12,7 +12,7 @@ from fakeserver.faults.settings import one_of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailAt:
-    """Kill the process when it reaches ``place``; ``FakeNode.wait_down`` waits for that.
+    """Crash the node at the failpoint ``place``. Use ``FakeNode.wait_down`` to wait for it.
 
     ``fakeserver.faults.failpoints.PLACES`` lists the failpoints, and
     docs/reference/fault-injection.md explains them.
@@ -22,5 +22,5 @@ class FailAt:
     name: str = "fail_at"
 
     def behavior(self) -> Behavior:
-        """Set the failpoint, once."""
+        """Enable the failpoint until the node restarts."""
         return Behavior(failpoint=(self.place, PLACES[self.place]), ends_with_process=True)

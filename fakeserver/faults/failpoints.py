@@ -1,7 +1,7 @@
-"""Places in a node's work at which a test can have it killed, by name (F). Pure.
+"""Failpoints: named protocol steps at which a test can crash a node.
 
-A place is found in an event and its effects, without support in the node's own code. The driver
-executes the effects before the place, and kills the node there.
+A matcher recognizes its step from an event and the resulting effects, so the node's code needs no
+hooks. The driver executes the effects up to that point, and then kills the node.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ from fakeserver.model.peer_messages import (
 )
 
 FailpointMatcher = Callable[[events.Event, Sequence[events.Effect]], int | None]
-"""The index of the effect before which to die; None if the place is not reached."""
+"""Returns the index of the effect before which to crash, or None if there is no match."""
 
 Predicate = Callable[[events.Effect], bool]
 
 
-def _find_index(effects: Sequence[events.Effect], is_wanted: Predicate) -> int | None:
-    return next((index for index, effect in enumerate(effects) if is_wanted(effect)), None)
+def _find_index(effects: Sequence[events.Effect], predicate: Predicate) -> int | None:
+    return next((index for index, effect in enumerate(effects) if predicate(effect)), None)
 
 
-def _before(is_wanted: Predicate) -> FailpointMatcher:
-    return lambda _event, effects: _find_index(effects, is_wanted)
+def _before(predicate: Predicate) -> FailpointMatcher:
+    return lambda _event, effects: _find_index(effects, predicate)
 
 
-def _after(find: FailpointMatcher) -> FailpointMatcher:
-    def find_next(event: events.Event, effects: Sequence[events.Effect]) -> int | None:
-        index = find(event, effects)
+def _after(matcher: FailpointMatcher) -> FailpointMatcher:
+    def match_next(event: events.Event, effects: Sequence[events.Effect]) -> int | None:
+        index = matcher(event, effects)
         return None if index is None else index + 1
 
-    return find_next
+    return match_next
 
 
 def _is_journal_entry(name: str) -> Predicate:
@@ -46,12 +46,12 @@ def _is_journal_entry(name: str) -> Predicate:
 
 
 def _is_positive_response(kind: type[PeerResponse]) -> Predicate:
-    """Whether an effect is a positive reply of this kind."""
-    member = "granted" if kind is VoteResponse else "accepted"
+    """Return a predicate that matches a successful peer response of this type."""
+    field_name = "granted" if kind is VoteResponse else "accepted"
     return lambda effect: (
         isinstance(effect, events.PeerAnswer)
         and isinstance(effect.message, kind)
-        and getattr(effect.message, member)
+        and getattr(effect.message, field_name)
     )
 
 
@@ -60,15 +60,17 @@ def _before_persist(event: events.Event, effects: Sequence[events.Effect]) -> in
         isinstance(event, events.PeerCall)
         or _find_index(effects, _is_journal_entry("elected")) is not None
     ):
-        return None  # a master's records, or the barrier's: no grant
+        return None  # These writes come from replication or an election, not from a client.
     return _find_index(effects, lambda effect: isinstance(effect, events.AppendRecords))
 
 
 def _before_acknowledge(_event: events.Event, effects: Sequence[events.Effect]) -> int | None:
-    written = _find_index(
+    write_index = _find_index(
         effects, lambda effect: isinstance(effect, events.AppendRecords | events.AdoptPieces)
     )
-    return None if written is None else _find_index(effects, _is_positive_response(AppendResponse))
+    return (
+        None if write_index is None else _find_index(effects, _is_positive_response(AppendResponse))
+    )
 
 
 def _after_replicate(event: events.Event, effects: Sequence[events.Effect]) -> int | None:
@@ -86,7 +88,11 @@ def _before_barrier(_event: events.Event, effects: Sequence[events.Effect]) -> i
 
 
 def _mid_barrier(_event: events.Event, effects: Sequence[events.Effect]) -> int | None:
-    """Find where a new master has written the first operation of its term, and sends it."""
+    """Find the point at which to crash a new master that is partway through taking over.
+
+    Its first log entry, the barrier, is on disk but not yet replicated. Returns the index of the
+    effect that sends the entry to a peer, or None.
+    """
     if _find_index(effects, lambda effect: isinstance(effect, events.AppendRecords)) is None:
         return None
     return _find_index(

@@ -1,4 +1,4 @@
-"""``garbage``: send replies that violate the protocol."""
+"""``garbage``: send responses that violate the protocol."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _BODIES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Garbage:
-    """Execute requests, and reply with bytes that are not HTTP, with HTML, or with other JSON."""
+    """Process requests, but respond with non-HTTP data, HTML or unrelated JSON."""
 
     kind: Annotated[GarbageKind, one_of(*get_args(GarbageKind))] = field(
         default="not_http", kw_only=False
@@ -27,7 +27,7 @@ class Garbage:
     name: str = "garbage"
 
     def behavior(self) -> Behavior:
-        """Replace replies; without ``clients_only`` no peer message gets through."""
+        """Replace responses, and block peer messages unless ``clients_only`` is set."""
         return Behavior(deliver=self._garble, is_isolated=not self.clients_only)
 
     def _garble(self, delivery: Delivery) -> Delivery:

@@ -47,67 +47,69 @@ class NodeDriverProtocol(Protocol):
         """Run the node's clock ``rate`` times as fast."""
 
     def execute_request(self, request: Request) -> Awaitable[Answer | None]:
-        """Return the node's answer to a request, without the effect of faults."""
+        """Execute a request on the node, bypassing all faults."""
 
 
 class FaultyRequestHandler:
-    """Answers requests instead of the node, or withholds the node's answers.
+    """Wraps a node's request handler to drop, replace or double-count requests.
 
-    ``endpoint`` is that of the node, ``holders`` take second seats. ``behaviors`` are those of the
-    active faults, oldest first.
+    ``behaviors`` holds the effects of the active faults, oldest first.
     """
 
     def __init__(
-        self, endpoint: RequestHandler, node: NodeDriverProtocol, holders: SyntheticSeatHolder
+        self, node_handler: RequestHandler, node: NodeDriverProtocol, holders: SyntheticSeatHolder
     ) -> None:
         self.behaviors: tuple[Behavior, ...] = ()
-        self._node_handler = endpoint
+        self._node_handler = node_handler
         self._node = node
         self._holders = holders
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def is_silent(self) -> bool:
-        """Whether clients get no answers."""
-        return any(each.is_silent for each in self.behaviors)
+        """Whether a fault makes the node ignore its clients."""
+        return any(behavior.is_silent for behavior in self.behaviors)
 
     def submit(self, call: ClientCall, respond: Respond) -> Cancel | None:
-        """See ``RequestHandler.begin``."""
+        """Pass a client request to the node, unless an injected fault drops or intercepts it.
+
+        Returns a function that cancels the request, or None if there is nothing to cancel.
+        """
         request = call.request
 
-        def reply(answer: Answer | codec.Refused) -> None:
-            # Each fault counts the replies that it loses.
+        def respond_or_drop(response: Answer | codec.Refused) -> None:
+            # These callbacks count the responses that they drop, so call them only once.
             if not any(each.loses_reply(request) for each in self.behaviors if each.loses_reply):
-                respond(answer)
+                respond(response)
 
         if self.is_silent:
             return None
         answers = (
             each.answer(request, self._node.status()) for each in self.behaviors if each.answer
         )
-        instead = next((answer for answer in answers if answer is not None), None)
-        if instead is not None:
-            reply(instead)
+        substitute = next((response for response in answers if response is not None), None)
+        if substitute is not None:
+            respond_or_drop(substitute)
             return None
         if isinstance(request, Checkout):
             return self._node_handler.submit(
-                call, partial(self._respond_to_checkout, request, reply)
+                call, partial(self._respond_to_checkout, request, respond_or_drop)
             )
-        return self._node_handler.submit(call, reply)
+        return self._node_handler.submit(call, respond_or_drop)
 
     def handle_peer_request(self, message: Message) -> Message:
-        """See ``RequestHandler.call_peer``. A lost reply is lost after the node has acted."""
-        reply = self._node_handler.handle_peer_request(message)
-        if any(each.loses_peer_reply() for each in self.behaviors if each.loses_peer_reply):
+        """Let the node process a peer's message, then drop the response if a fault says so."""
+        response = self._node_handler.handle_peer_request(message)
+        if any(fault.loses_peer_reply() for fault in self.behaviors if fault.loses_peer_reply):
             raise codec.Refused("The message was lost.", name="no-quorum")
-        return reply
+        return response
 
     def node_info(self) -> dict[str, object]:
         """See ``RequestHandler.node_info``."""
         return self._node_handler.node_info()
 
     def plan_delivery(self, data: bytes, *, to_peer: bool) -> Delivery | None:
-        """Return how to send a reply, or None if it is lost."""
+        """Return how to send a response, or None to drop it."""
         if to_peer:
             return Delivery(data=data, delay=self._node.filter.delay)
         if self.is_silent:
@@ -116,30 +118,22 @@ class FaultyRequestHandler:
         return reduce(lambda delivery, change: change(delivery), changes, Delivery(data=data))
 
     def _respond_to_checkout(
-        self, request: Checkout, reply: Respond, answer: Answer | codec.Refused
+        self, request: Checkout, respond: Respond, response: Answer | codec.Refused
     ) -> None:
-        """Reply to a checkout, after taking a second seat if a fault requires it."""
-        if isinstance(answer, codec.Refused) or not any(
-            each.second_seat(request, answer) for each in self.behaviors if each.second_seat
+        """Send a checkout's response, first taking an extra seat if a fault double-counts it."""
+        if isinstance(response, codec.Refused) or not any(
+            each.second_seat(request, response) for each in self.behaviors if each.second_seat
         ):
-            reply(answer)
+            respond(response)
             return
         task = asyncio.create_task(self._holders.duplicate_checkout(request), name="second seat")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: reply(answer))
+        task.add_done_callback(lambda _: respond(response))
 
 
 class FaultInjector:
-    """Plays and heals faults on one node.
-
-    Args:
-        server: the HTTP server of the node.
-        node: the driver of the node.
-        ttl_s: the lease time of the node in seconds.
-        set_disk_full: makes writes fail, or succeed again.
-        set_credentials: changes signatures and TLS; None restores the node's own.
-    """
+    """Injects and clears faults on one node."""
 
     def __init__(
         self,
@@ -150,6 +144,15 @@ class FaultInjector:
         set_disk_full: Callable[[bool], object],
         set_credentials: Callable[[Signing | None, Tls | None], object],
     ) -> None:
+        """Prepare the wrappers that inject faults into ``server``, without installing them yet.
+
+        Args:
+            server: the node's HTTP server.
+            node: gives access to the node's clock, peer messages and state machine.
+            ttl_s: the lease TTL, for renewing the seats that faults check out.
+            set_disk_full: turns simulated write failures on or off.
+            set_credentials: overrides response signing and TLS; None restores the default.
+        """
         self._server = server
         self._node = node
         self._set_disk_full = set_disk_full
@@ -162,43 +165,46 @@ class FaultInjector:
         self.port = FaultyPort(server)
 
     async def inject(self, fault: Fault) -> None:
-        """Play a fault, instead of an earlier one with the same key.
+        """Activate a fault, replacing any of the same type and target. Rolls back on failure.
 
         Raises:
             NotImplementedError: the operating system does not support it.
             OSError: the port cannot be bound again.
         """
-        before = self._active
+        previous = self._active
         behavior = fault.behavior()
-        *kept, _ = catalog.with_fault(before, fault)
+        *others, _ = catalog.with_fault(previous, fault)
         try:
-            await self._apply({each: before[each] for each in kept} | {fault: behavior})
+            await self._apply({other: previous[other] for other in others} | {fault: behavior})
         except (NotImplementedError, OSError):
-            await self._apply(before)
+            await self._apply(previous)
             raise
         if behavior.filled:
             await self._holders.fill(*behavior.filled)
 
     async def heal(self, name: str | None = None, target: str = "") -> None:
-        """Remove faults by name, with ``target`` only that of a feature or peer; None: all."""
-        before = self._active
-        kept = catalog.without_fault(before, name, target) if name else ()
-        await self._apply({fault: before[fault] for fault in kept})
-        for behavior in [before[fault] for fault in before if fault not in kept]:
+        """Clear the named fault, or all faults, and release any seats that they checked out.
+
+        ``target`` limits this to the fault for one feature or peer.
+        """
+        previous = self._active
+        remaining = catalog.without_fault(previous, name, target) if name else ()
+        await self._apply({fault: previous[fault] for fault in remaining})
+        for behavior in [previous[fault] for fault in previous if fault not in remaining]:
             if behavior.filled:
                 await self._holders.release(behavior.filled[0])
             if behavior.second_seat:
                 await self._holders.release(None)
 
     async def reset(self) -> None:
-        """Remove all faults before the lease table of the node is deleted."""
+        """Clear all faults, without check-ins, because the seat table is about to be wiped."""
         self._holders.clear()
         await self._apply({})
 
     def abort_connections(self) -> None:
-        """Close all connections and accept none, as when a process ends.
+        """Abort all connections and stop accepting new ones, as if the process had exited.
 
-        Call ``port.close`` some turns of the event loop later.
+        Call ``port.close`` a few event loop iterations later.
         """
         self._server.stop_accepting()
         for connection in tuple(self._server.connections):
@@ -208,38 +214,46 @@ class FaultInjector:
         """Stop the tasks of all faults."""
         await self._holders.close()
 
-    async def _apply(self, played: dict[Fault, Behavior]) -> None:
-        """Apply exactly these faults."""
-        self._active = played
-        behaviors = tuple(played.values())
+    async def _apply(self, active: dict[Fault, Behavior]) -> None:
+        """Reconfigure the node's network, credentials, clock and disk for this set of faults.
+
+        If several faults override the same setting, the oldest wins.
+        """
+        self._active = active
+        behaviors = tuple(active.values())
         self._node.filter = build_peer_filter(behaviors)
         self._apply_to_http(behaviors)
         self._set_credentials(
-            next((each.signing for each in behaviors if each.signing), None),
-            next((each.tls for each in behaviors if each.tls), None),
+            next((behavior.signing for behavior in behaviors if behavior.signing), None),
+            next((behavior.tls for behavior in behaviors if behavior.tls), None),
         )
-        self._node.failpoint = next((each.failpoint for each in behaviors if each.failpoint), None)
-        rates = [each.clock_rate for each in behaviors if each.clock_rate != 1.0]
+        self._node.failpoint = next(
+            (behavior.failpoint for behavior in behaviors if behavior.failpoint), None
+        )
+        rates = [behavior.clock_rate for behavior in behaviors if behavior.clock_rate != 1.0]
         self._node.set_clock_rate(next(iter(rates), 1.0))
-        ports = {each.port for each in behaviors}
-        blocked = (each for each in (PortState.CLOSED, PortState.UNANSWERED) if each in ports)
+        ports = {behavior.port for behavior in behaviors}
+        blocked = (
+            behavior for behavior in (PortState.CLOSED, PortState.UNANSWERED) if behavior in ports
+        )
         await self.port.set_state(next(blocked, PortState.OPEN))
-        self._set_disk_full(any(each.is_disk_full for each in behaviors))
-        expired = frozenset(each.expired for each in behaviors if each.expired)
+        self._set_disk_full(any(behavior.is_disk_full for behavior in behaviors))
+        expired = frozenset(behavior.expired for behavior in behaviors if behavior.expired)
         self._node.handle(Expired(features=expired))
 
     def _apply_to_http(self, behaviors: tuple[Behavior, ...]) -> None:
-        """Intercept requests and replies only if a fault concerns them."""
-        before = {each.deliver for each in self._faulty_handler.behaviors if each.deliver}
+        """Hook into the HTTP server only while a fault needs it, to keep the normal path fast."""
+        old_hooks = {fault.deliver for fault in self._faulty_handler.behaviors if fault.deliver}
         self._faulty_handler.behaviors = behaviors
         is_silent = self._faulty_handler.is_silent
-        is_faulty = is_silent or any(
-            each.answer or each.loses_reply or each.loses_peer_reply or each.second_seat
-            for each in behaviors
+        hook_requests = is_silent or any(
+            fault.answer or fault.loses_reply or fault.loses_peer_reply or fault.second_seat
+            for fault in behaviors
         )
-        self._server.endpoint = self._faulty_handler if is_faulty else self._node_handler
-        changes = {each.deliver for each in behaviors if each.deliver}
-        is_slow = is_silent or changes or self._node.filter.delay
-        self._server.send_hook = self._faulty_transport.send if is_slow else None
-        if not before <= changes:
+        self._server.endpoint = self._faulty_handler if hook_requests else self._node_handler
+        new_hooks = {fault.deliver for fault in behaviors if fault.deliver}
+        hook_responses = is_silent or new_hooks or self._node.filter.delay
+        self._server.send_hook = self._faulty_transport.send if hook_responses else None
+        # When a delivery fault such as latency is cleared, send the responses it was holding.
+        if not old_hooks <= new_hooks:
             self._faulty_transport.flush()

@@ -1,4 +1,4 @@
-"""``latency``: delay replies and messages."""
+"""``latency``: delay responses and peer messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from fakeserver.faults.settings import Flag, Seconds
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Latency:
-    """Delay replies and peer messages by ``latency_s`` plus a random time up to ``jitter_s``."""
+    """Delay responses and peer messages by ``latency_s`` plus random jitter up to ``jitter_s``."""
 
     latency_s: Seconds = field(kw_only=False)
     jitter_s: Seconds = field(default=0.0, kw_only=False)
@@ -18,7 +18,7 @@ class Latency:
     name: str = "latency"
 
     def behavior(self) -> Behavior:
-        """Delay each reply; without ``clients_only`` each peer message, too."""
+        """Delay responses, and also peer messages unless ``clients_only`` is set."""
         delay = Delay(minimum_s=self.latency_s, jitter_s=self.jitter_s)
         return Behavior(
             deliver=lambda delivery: replace(delivery, delay=delay),

@@ -1,4 +1,4 @@
-"""``limit_data``: reset the connection in the middle of a reply."""
+"""``limit_data``: reset the connection in the middle of a response."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from palserver.model.json_fields import or_none
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitData:
-    """Reset the connection after ``after_bytes`` bytes of a reply, or (None) half of its body."""
+    """Reset the connection after ``after_bytes`` bytes of a response (default: half the body)."""
 
     after_bytes: Annotated[int | None, or_none(integer(0, COUNT_LIMIT))] = field(
         default=None, kw_only=False
@@ -21,13 +21,13 @@ class LimitData:
     name: str = "limit_data"
 
     def behavior(self) -> Behavior:
-        """Truncate replies; without ``clients_only`` no peer message gets through."""
-        return Behavior(deliver=self._cut, is_isolated=not self.clients_only)
+        """Truncate responses, and block peer messages unless ``clients_only`` is set."""
+        return Behavior(deliver=self._truncate, is_isolated=not self.clients_only)
 
-    def _cut(self, delivery: Delivery) -> Delivery:
+    def _truncate(self, delivery: Delivery) -> Delivery:
         head_bytes = delivery.data.find(b"\r\n\r\n") + 4
-        half = (head_bytes + len(delivery.data)) // 2
-        limit = half if self.after_bytes is None else self.after_bytes
+        body_midpoint = (head_bytes + len(delivery.data)) // 2
+        limit = body_midpoint if self.after_bytes is None else self.after_bytes
         if len(delivery.data) < limit:
             return delivery
         return replace(delivery, data=delivery.data[:limit], ending=Ending.RESET)

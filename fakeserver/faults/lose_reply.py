@@ -1,4 +1,4 @@
-"""``lose_reply``: execute requests without a reply."""
+"""``lose_reply``: process requests but drop the responses."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from palserver.model.requests import Request, Status, Usage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoseReply:
-    """Execute the next ``n`` requests that change something, and do not answer them.
+    """Process the next ``n`` write requests, but drop their responses.
 
-    Messages from other nodes are counted separately from clients' requests.
+    Peer messages are counted separately from client requests.
     """
 
     n: Annotated[int, integer(1, COUNT_LIMIT)] = field(default=1, kw_only=False)
@@ -23,20 +23,20 @@ class LoseReply:
     name: str = "lose_reply"
 
     def behavior(self) -> Behavior:
-        """Count requests of clients and peers separately, until the process ends."""
-        is_lost = _countdown(self.n)
+        """Drop the responses to the next ``n`` client writes and, optionally, peer messages."""
+        consume_drop = _countdown(self.n)
 
-        def loses(request: Request) -> bool:
-            return not isinstance(request, Status | Usage) and is_lost()
+        def should_drop(request: Request) -> bool:
+            return not isinstance(request, Status | Usage) and consume_drop()
 
         return Behavior(
-            loses_reply=loses,
+            loses_reply=should_drop,
             loses_peer_reply=None if self.clients_only else _countdown(self.n),
-            ends_with_process=True,
+            ends_with_process=True,  # A restart would reset the counters, so clear the fault.
         )
 
 
 def _countdown(count: int) -> Callable[[], bool]:
     """Return a function that returns True for its first ``count`` calls."""
-    left = iter(range(count))
-    return lambda: next(left, None) is not None
+    remaining = iter(range(count))
+    return lambda: next(remaining, None) is not None

@@ -1,4 +1,4 @@
-"""The classes that ``fakeserver.faults`` exports, each for one name in the catalog."""
+"""The fault classes that ``fakeserver.faults`` exports, each tied to one catalog name."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from fakeserver.faults import (
 
 
 class _FaultAliasMeta(type):
-    """Makes a class stand for its base class, played by the class's ``name``.
+    """Makes a class an alias for its base class, with a different default ``name``.
 
-    So ``Slow(latency_s=1)`` equals what ``node.slow(1)`` leaves in ``node.faults``, and
-    ``Slow.name`` is a text, which the slot of a dataclass is not.
+    As a result, ``Slow(latency_s=1)`` equals the fault that ``node.slow(1)`` adds to
+    ``node.faults``, and ``Slow.name`` is a string rather than a slot descriptor.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""``other_name``: show a certificate for another host."""
+"""``other_name``: present a TLS certificate for another host."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from fakeserver.faults.behavior import Behavior, Tls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OtherName:
-    """Show a certificate for another host.
+    """Present a certificate for another host.
 
-    For a triad with ``tls=True``.
+    Requires a triad with ``tls=True``.
     """
 
     name: str = "other_name"

@@ -1,4 +1,4 @@
-"""``overloaded``: refuse requests for lack of capacity."""
+"""``overloaded``: reject requests as if the node were at capacity."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from palserver.model.requests import Request, Status
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overloaded:
-    """Refuse every request except the status as ``overloaded``, with status 503 or 429.
+    """Respond with ``overloaded`` (503 or 429) to everything except status requests.
 
     ``retry_after_s`` is the value of Retry-After. Requests from other nodes are unaffected.
     """
@@ -27,13 +27,13 @@ class Overloaded:
     name: str = "overloaded"
 
     def behavior(self) -> Behavior:
-        """Refuse clients."""
-        return Behavior(answer=self._refuse)
+        """Reject client requests."""
+        return Behavior(answer=self._reject)
 
-    def _refuse(self, request: Request, status: Mapping[str, object]) -> Answer | None:
+    def _reject(self, request: Request, status: Mapping[str, object]) -> Answer | None:
         if isinstance(request, Status):
             return None
         detail = "This node is overloaded."
-        refusal = problem_response("overloaded", detail, retry_after_s=self.retry_after_s)
-        body = extract_node_info(status) | dict(refusal.body) | {"status": self.status}
+        problem = problem_response("overloaded", detail, retry_after_s=self.retry_after_s)
+        body = extract_node_info(status) | dict(problem.body) | {"status": self.status}
         return Answer(token=0, status=self.status, body=body)

@@ -12,7 +12,7 @@ from palserver.model.roles import ROLES, Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Partition:
-    """Lose messages to ``peer`` (``outward``) and from it (``inward``), but no client requests."""
+    """Drop messages to (``outward``) and from (``inward``) ``peer``. Clients are unaffected."""
 
     peer: Annotated[str, one_of(*ROLES)]
     outward: Flag = True

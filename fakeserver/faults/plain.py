@@ -1,4 +1,4 @@
-"""``plain``: speak HTTP without TLS."""
+"""``plain``: serve HTTP without TLS."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from fakeserver.faults.behavior import Behavior, Tls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plain:
-    """Speak HTTP without TLS.
+    """Serve HTTP without TLS.
 
-    For a triad with ``tls=True``.
+    Requires a triad with ``tls=True``.
     """
 
     name: str = "plain"
 
     def behavior(self) -> Behavior:
-        """Omit TLS."""
+        """Disable TLS."""
         return Behavior(tls=Tls(is_enabled=False))

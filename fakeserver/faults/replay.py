@@ -1,4 +1,4 @@
-"""``replay``: sign replies for an earlier request, like a recorded reply."""
+"""``replay``: simulate the replay of a recorded response."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from fakeserver.faults.behavior import Behavior, Signing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replay:
-    """Sign replies for an earlier request, like a recorded reply.
+    """Sign responses for an earlier request, as if they had been recorded and replayed.
 
-    For a triad with ``signed=True``.
+    Requires a triad with ``signed=True``.
     """
 
     name: str = "replay"

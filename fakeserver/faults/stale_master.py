@@ -1,4 +1,4 @@
-"""``stale_master``: claim mastership in an old term."""
+"""``stale_master``: act as the master of an outdated term."""
 
 from __future__ import annotations
 
@@ -11,25 +11,28 @@ from fakeserver.node.inactive import extract_node_info
 from palserver.licensing.handlers.grant_response import RENEWALS_PER_TTL
 from palserver.model.requests import Checkout, Renew, Request, Return, Status
 
-TTL_S = 60.0  # arbitrary: clients must reject a deposed master's grants
+TTL_S = 60.0  # Arbitrary, since clients must reject these grants anyway.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaleMaster:
-    """Claim to clients to be master in the previous term, and grant everything.
+    """Pretend to be the master of the previous term, and grant every checkout.
 
-    Nothing is written, and the other nodes do not notice.
+    Nothing is stored, and the other nodes are unaffected.
     """
 
     name: str = "stale_master"
 
     def behavior(self) -> Behavior:
-        """Answer clients instead of the node."""
+        """Intercept all client requests."""
         return Behavior(answer=respond_as_stale_master)
 
 
 def respond_as_stale_master(request: Request, status: Mapping[str, object]) -> Answer:
-    """Return the answer of a master of the previous term; ``status`` is the true status."""
+    """Fake a successful response from a deposed master, to test that clients reject it.
+
+    The response is based on the node's actual ``status``, but has the previous election term.
+    """
     term = status["term"]
     assert isinstance(term, int)
     stale = extract_node_info(status) | {"term": max(term - 1, 0)}
@@ -40,7 +43,7 @@ def respond_as_stale_master(request: Request, status: Mapping[str, object]) -> A
         case Checkout():
             return Answer(token=0, status=201, body=stale | _build_grant(request, status))
         case Renew():
-            renewed = {each: {"ttl_s": TTL_S} for each in request.ids}
+            renewed = {checkout_id: {"ttl_s": TTL_S} for checkout_id in request.ids}
             return Answer(token=0, status=200, body=stale | {"results": renewed, "waited_s": 0.0})
         case Return(single=True):
             return Answer(token=0, status=200, body=stale | {"returned": True})
@@ -52,6 +55,7 @@ def respond_as_stale_master(request: Request, status: Mapping[str, object]) -> A
 
 
 def _build_grant(request: Checkout, status: Mapping[str, object]) -> dict[str, object]:
+    """Build the response body of a successful checkout, without allocating a seat."""
     ttl_s = request.ttl_s or TTL_S
     return {
         "id": request.id,

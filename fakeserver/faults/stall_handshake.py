@@ -1,4 +1,4 @@
-"""``stall_handshake``: accept connections, and never answer the first message of the handshake."""
+"""``stall_handshake``: make TLS handshakes hang."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from fakeserver.faults.behavior import Behavior, Tls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StallHandshake:
-    """Accept connections, and never answer the first message of the handshake.
+    """Accept connections, but never respond to the TLS handshake.
 
-    For a triad with ``tls=True``.
+    Requires a triad with ``tls=True``.
     """
 
     name: str = "stall_handshake"
 
     def behavior(self) -> Behavior:
-        """Omit TLS, and lose all replies to clients."""
+        """Disable TLS, and drop all responses to clients."""
         return Behavior(tls=Tls(is_enabled=False), is_silent=True)

@@ -1,4 +1,4 @@
-"""``strip_signature``: send replies without their signature."""
+"""``strip_signature``: send unsigned responses."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from fakeserver.faults.behavior import Behavior, Signing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StripSignature:
-    """Send replies without their signature.
+    """Send responses without a signature.
 
-    For a triad with ``signed=True``.
+    Requires a triad with ``signed=True``.
     """
 
     name: str = "strip_signature"
 
     def behavior(self) -> Behavior:
-        """Omit the header."""
+        """Omit the signature header."""
         return Behavior(signing=Signing(is_enabled=False))

@@ -1,7 +1,6 @@
-"""Leases without a client, for the faults ``fill`` and ``double_count``.
+"""Seats held without a client, for the ``fill`` and ``double_count`` faults.
 
-The process of the node makes and renews these checkouts itself, through the same function as those
-of clients.
+The node checks out and renews these seats itself, through the same code path as for clients.
 """
 
 from __future__ import annotations
@@ -17,15 +16,14 @@ from palserver.model.limits import MAX_IDS_PER_REQUEST
 from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 
 HOLDER = {"user": "synthetic", "host": "fakeserver"}
-RENEWALS_PER_TTL = 4  # in one lease time: two may come late
-MAX_SEATS_PER_CHECKOUT = 1_000  # seats of one checkout, so that no heartbeat is late
+RENEWALS_PER_TTL = 4  # Tolerates two late renewals.
+MAX_SEATS_PER_CHECKOUT = 1_000  # A larger checkout would delay the node's heartbeats.
 
 
 class SyntheticSeatHolder:
-    """The synthetic holders of one node.
+    """Checks out and renews seats on behalf of a node's faults.
 
-    ``ask`` returns the node's answer to a request, or None if there is none. ``ttl_s`` is the lease
-    time in seconds.
+    ``send_request`` returns the node's response, or None if there is none.
     """
 
     def __init__(
@@ -33,26 +31,26 @@ class SyntheticSeatHolder:
     ) -> None:
         self._send_request = send_request
         self._ttl_s = ttl_s
-        self._fill_ids: dict[str, str] = {}  # feature: id
+        self._fill_ids: dict[str, str] = {}  # Checkout IDs by feature.
         self._duplicate_ids: list[str] = []
         self._task: asyncio.Task[None] | None = None
 
     async def fill(self, feature: str, checkout_id: str) -> None:
-        """Take all free seats under this id, now or as soon as this node serves."""
+        """Check out all free seats of a feature, now or as soon as this node becomes master."""
         self._fill_ids[feature] = checkout_id
         await self._keep_pool_full(feature, checkout_id)
         self._start_renewing()
 
     async def duplicate_checkout(self, request: Checkout) -> None:
-        """Repeat a checkout under another id, if there are free seats."""
-        second = replace(request, id=str(uuid.uuid4()), queue=False, may_share=False)
-        answer = await self._send_request(second)
+        """Repeat a checkout under a new ID, to simulate a server that counts it twice."""
+        duplicate = replace(request, id=str(uuid.uuid4()), queue=False, may_share=False)
+        response = await self._send_request(duplicate)
         if (
-            answer is not None
-            and answer.status == 201
+            response is not None
+            and response.status == 201
             and len(self._duplicate_ids) < MAX_IDS_PER_REQUEST
         ):
-            self._duplicate_ids.append(second.id)
+            self._duplicate_ids.append(duplicate.id)
             self._start_renewing()
 
     async def release(self, feature: str | None) -> None:
@@ -64,11 +62,11 @@ class SyntheticSeatHolder:
         elif feature in self._fill_ids:
             checkout_id = self._fill_ids.pop(feature)
             total, _ = await self._count_seats(feature)
-            for part_id in _build_batch_ids(checkout_id, total):
-                await self._send_request(Return(ids=(part_id,)))
+            for batch_id in _build_batch_ids(checkout_id, total):
+                await self._send_request(Return(ids=(batch_id,)))
 
     def clear(self) -> None:
-        """Drop all holders: the lease table is new."""
+        """Stop tracking all checkouts, because the seat table is being wiped."""
         self._fill_ids.clear()
         self._duplicate_ids.clear()
 
@@ -79,7 +77,7 @@ class SyntheticSeatHolder:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _count_seats(self, feature: str) -> tuple[int, int]:
-        """Return all seats of a pool and the free ones; none while this node does not serve."""
+        """Return a feature's total and free seats, or zeros if this node is not the master."""
         usage = await self._send_request(Usage())
         pools: Any = usage.body["features"] if usage is not None and usage.status == 200 else ()
         for pool in pools:
@@ -88,17 +86,21 @@ class SyntheticSeatHolder:
         return 0, 0
 
     async def _keep_pool_full(self, feature: str, checkout_id: str) -> None:
-        """Renew the checkouts that fill a pool, and make those that this master does not know."""
+        """Hold all free seats of a feature, so that real clients are denied.
+
+        Seats are checked out in batches. Existing batches are renewed, and missing ones are
+        created.
+        """
         total, free = await self._count_seats(feature)
-        ids = _build_batch_ids(checkout_id, total)
-        unknown = await self._renew(ids)
-        for part_id in ids:
-            if part_id in unknown and free > 0 and self._fill_ids.get(feature) == checkout_id:
+        batch_ids = _build_batch_ids(checkout_id, total)
+        missing_ids = await self._renew(batch_ids)
+        for batch_id in batch_ids:
+            if batch_id in missing_ids and free > 0 and self._fill_ids.get(feature) == checkout_id:
                 count = min(free, MAX_SEATS_PER_CHECKOUT)
                 free -= count
                 await self._send_request(
                     Checkout(
-                        id=part_id,
+                        id=batch_id,
                         feature=feature,
                         version="0",
                         count=count,
@@ -107,15 +109,15 @@ class SyntheticSeatHolder:
                     )
                 )
                 # Filling a large pool takes longer than a lease lasts.
-                unknown = await self._renew(ids)
+                missing_ids = await self._renew(batch_ids)
 
     async def _renew(self, ids: tuple[str, ...]) -> set[str]:
-        """Renew leases. Return those that the master does not know."""
+        """Renew leases, and return the IDs that the master does not recognize."""
         results: Any = {}
-        for first in range(0, len(ids), MAX_IDS_PER_REQUEST):
-            answer = await self._send_request(Renew(ids=ids[first : first + MAX_IDS_PER_REQUEST]))
-            if answer is not None and answer.status == 200:
-                results |= answer.body["results"]
+        for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
+            response = await self._send_request(Renew(ids=ids[start : start + MAX_IDS_PER_REQUEST]))
+            if response is not None and response.status == 200:
+                results |= response.body["results"]
         return {checkout_id for checkout_id, result in results.items() if "ttl_s" not in result}
 
     def _start_renewing(self) -> None:
@@ -125,13 +127,15 @@ class SyntheticSeatHolder:
     async def _renew_periodically(self) -> None:
         while self._fill_ids or self._duplicate_ids:
             await asyncio.sleep(self._ttl_s / RENEWALS_PER_TTL)
-            gone = await self._renew(tuple(self._duplicate_ids))
-            self._duplicate_ids = [each for each in self._duplicate_ids if each not in gone]
+            lost_ids = await self._renew(tuple(self._duplicate_ids))
+            self._duplicate_ids = [
+                lease_id for lease_id in self._duplicate_ids if lease_id not in lost_ids
+            ]
             for feature, checkout_id in tuple(self._fill_ids.items()):
                 await self._keep_pool_full(feature, checkout_id)
 
 
 def _build_batch_ids(checkout_id: str, total: int) -> tuple[str, ...]:
-    """Return the ids of the checkouts that fill ``total`` seats; the same at each node."""
-    firsts = range(MAX_SEATS_PER_CHECKOUT, total, MAX_SEATS_PER_CHECKOUT)
-    return (checkout_id, *[f"{checkout_id}+{first}" for first in firsts])
+    """Return one checkout ID per batch of seats. Every node derives the same IDs."""
+    offsets = range(MAX_SEATS_PER_CHECKOUT, total, MAX_SEATS_PER_CHECKOUT)
+    return (checkout_id, *[f"{checkout_id}+{start}" for start in offsets])

@@ -1,4 +1,4 @@
-"""``timeout``: accept connections, answer none."""
+"""``timeout``: accept connections but never respond."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from fakeserver.faults.settings import Flag
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timeout:
-    """Read requests, but do not execute or answer them."""
+    """Read requests, but never process them or respond."""
 
     clients_only: Flag = False
     name: str = "timeout"
 
     def behavior(self) -> Behavior:
-        """Answer no client; without ``clients_only`` no peer message gets through either."""
+        """Ignore clients, and block peer messages unless ``clients_only`` is set."""
         return Behavior(is_silent=True, is_isolated=not self.clients_only)

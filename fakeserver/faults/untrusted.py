@@ -1,4 +1,4 @@
-"""``untrusted``: show a certificate of an unknown authority."""
+"""``untrusted``: present a TLS certificate from an unknown CA."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from fakeserver.faults.behavior import Behavior, Tls
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Untrusted:
-    """Show a certificate of an unknown authority.
+    """Present a certificate from an unknown CA.
 
-    For a triad with ``tls=True``.
+    Requires a triad with ``tls=True``.
     """
 
     name: str = "untrusted"

@@ -1,4 +1,4 @@
-"""``wrong_key``: sign replies with a key that no license names."""
+"""``wrong_key``: sign responses with an unlicensed key."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from fakeserver.faults.behavior import Behavior, Signing
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrongKey:
-    """Sign replies with a key that no license names.
+    """Sign responses with a key that is not in the license.
 
-    For a triad with ``signed=True``.
+    Requires a triad with ``signed=True``.
     """
 
     name: str = "wrong_key"
 
     def behavior(self) -> Behavior:
-        """Use a fixed key; those in licenses are random."""
+        """Use a fixed key, which cannot match the randomly generated ones in the license."""
         return Behavior(signing=Signing(key="5a" * 32))

@@ -1,4 +1,4 @@
-"""``wrong_version``: speak another version of the protocol."""
+"""``wrong_version``: simulate an incompatible protocol version."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from palserver.wire.codec import unsupported_version_error
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrongVersion:
-    """Speak another version of the protocol: refuse every request as ``unsupported-version``."""
+    """Reject every request with ``unsupported-version``, as an incompatible server would."""
 
     clients_only: Flag = False
     name: str = "wrong_version"
 
     def behavior(self) -> Behavior:
-        """Refuse clients; without ``clients_only`` no peer message gets through."""
-        refusal = unsupported_version_error("v1", supported="v2")
-        return Behavior(answer=lambda _request, _status: refusal, is_isolated=not self.clients_only)
+        """Reject client requests, and block peer messages unless ``clients_only`` is set."""
+        error = unsupported_version_error("v1", supported="v2")
+        return Behavior(answer=lambda _request, _status: error, is_isolated=not self.clients_only)

@@ -151,10 +151,10 @@ def test_threads_share_the_seats() -> None:
 @pytest.mark.parametrize(
     "arguments, message",
     [
-        ({"features": {"X": 0}}, "must be a number of seats"),
-        ({"features": ["X"]}, "must be names with numbers of seats"),
+        ({"features": {"X": 0}}, "positive integer"),
+        ({"features": ["X"]}, "names to seat counts"),
         ({"ttl_s": 0.1}, "too short"),
-        ({"servers": "27000@a"}, "must name three servers"),
+        ({"servers": "27000@a"}, "three servers"),
         ({"servers": "27000@a;27000@b"}, "SERVERNAME"),
     ],
 )

@@ -12,5 +12,5 @@ def test_pools_may_be_as_large_as_the_memory_of_three_nodes_allows() -> None:
     """Limits from memory, not from a constant."""
     most = read_memory_bytes() // 3072
     assert validate_features({"X": most - 1, "Y": 1}) == {"X": most - 1, "Y": 1}
-    with pytest.raises(ValueError, match=f"the memory of this machine holds {most} at most"):
+    with pytest.raises(ValueError, match=f"memory .the limit is {most},"):
         validate_features({"X": most, "Y": 1})

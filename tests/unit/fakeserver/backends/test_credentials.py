@@ -90,7 +90,7 @@ def test_a_whole_triad_has_no_options_of_one_node(capsys: pytest.CaptureFixture[
     with pytest.raises(SystemExit) as ended:
         main(["--feature", "X=1", "--tls-cert", "server.crt"])
     assert ended.value.code == 2
-    assert "--tls-cert needs --node or --listen." in capsys.readouterr().err
+    assert "--tls-cert requires --node" in capsys.readouterr().err
 
 
 def test_nodes_with_certificates_need_no_secret(

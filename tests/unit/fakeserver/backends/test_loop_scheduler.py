@@ -214,7 +214,7 @@ def test_a_loop_is_suspended_at_once() -> None:
             scheduler.call_soon(fence.set)
             assert fence.wait(LIMIT_S)
         assert len(turns) == seen[0]
-        scheduler.call_soon(lambda: setattr(part.scheduled, "due_s", float("inf")))
+        scheduler.call_soon(lambda: setattr(part.scheduled, "next_step_s", float("inf")))
         scheduler.call_soon(part.scheduled.resume)
         part.wait()
     assert part.error is None

@@ -62,9 +62,9 @@ def test_the_role_follows_from_address_and_host_id(
 @pytest.mark.parametrize(
     "own_lines, node, said",
     [
-        ([f"{HERE} 0A0027000009"], None, f"{HERE} is for the host ID 0A0027000009.*{OWN[0]} .-9"),
-        ([f"{HERE} ANY"], "secondary", f"is {HERE} .*, the primary, not the secondary"),
-        (["198.51.100.3 ANY"], None, "No SERVER line has an address of this machine: 198.51"),
+        ([f"{HERE} 0A0027000009"], None, f"{HERE} requires host ID 0A0027000009.*{OWN[0]} .-9"),
+        ([f"{HERE} ANY"], "secondary", f"{HERE} .*the primary, not the secondary"),
+        (["198.51.100.3 ANY"], None, "resolves to this machine: 198.51"),
         (["no..where ANY"], None, r"no..where \(unknown host\)"),
         (["localhost ANY"], None, "the other servers cannot reach"),
     ],
@@ -80,7 +80,7 @@ def test_a_machine_that_fits_no_line_is_told_why(
 def test_a_machine_with_several_lines_needs_the_role(tmp_path: Path) -> None:
     """As when a triad is tried on one machine."""
     servers = [f"{HERE} ANY {port}" for port in (27000, 27001, 27002)]
-    with pytest.raises(FakeTriadError, match="Add --node, one of: primary, secondary, tertiary"):
+    with pytest.raises(FakeTriadError, match="--node: primary, secondary, tertiary"):
         found(tmp_path, *servers)
     assert found(tmp_path, *servers, node="tertiary").port == 27002
 
@@ -93,7 +93,7 @@ def test_the_name_of_this_machine_is_a_host_id() -> None:
 @pytest.mark.parametrize(
     "secret, said",
     [
-        ("", "needs a secret.*Set FAKESERVER_SECRET"),
+        ("", "shared secret.*Set FAKESERVER_SECRET"),
         ("short", "at least 16"),
     ],
 )
@@ -134,12 +134,12 @@ def test_without_listen_it_says_what_it_plays(
     given = ["--license", str(file), "--node", "primary", "--hostid", "9"]
     assert main([*given, "--state-dir", str(tmp_path / "state")]) == 2
     first, *others = capsys.readouterr().err.splitlines()
-    assert first.startswith("Playing lic2.example on 127.0.0.2, lic3.example on 127.0.0.3")
+    assert first.startswith("Simulating lic2.example on 127.0.0.2, lic3.example on 127.0.0.3")
     assert "--listen" in first
     assert len(others) == 1
     file = license_file(tmp_path, *(f"127.0.0.{number} 1" for number in (1, 2, 3)))
     assert main([*given, "--state-dir", str(tmp_path / "state")]) == 2
-    assert "Playing" not in capsys.readouterr().err
+    assert "Simulating" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
