@@ -1,4 +1,4 @@
-"""``palserver`` and ``python -m palserver``: the command line."""
+"""The entry point for ``palserver`` and ``python -m palserver``."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The two clocks of a server: the wall clock, which can be set, and elapsed time, which cannot."""
+"""The server's wall clock and monotonic clock, which tests can override."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from palclient.platforms.clock import monotonic
 
 
 class Clock(NamedTuple):
-    """Where `wall_s` and `elapsed_s` get their readings."""
+    """The time sources for `wall_s` and `elapsed_s`."""
 
     wall_s: Callable[[], float]
     elapsed_s: Callable[[], float]
 
 
 CLOCK_OVERRIDE: ContextVar[Clock | None] = ContextVar("clock", default=None)
-"""Replaces the system's clock. Tasks and timers inherit it, so each server can have its own."""
+"""Overrides the system clocks. Tasks and timers inherit it, so each server can have its own."""
 
 
 def wall_s() -> float:
-    """Return the seconds since 1970."""
+    """Return the Unix time in seconds."""
     clock = CLOCK_OVERRIDE.get()
     return time.time() if clock is None else clock.wall_s()
 
 
 def elapsed_s() -> float:
-    """Return the seconds since some moment before the start of this process."""
+    """Return monotonic time in seconds, measured from a point before this process started."""
     clock = CLOCK_OVERRIDE.get()
     return monotonic() if clock is None else clock.elapsed_s()

@@ -1,4 +1,4 @@
-"""Put a server together, run it, and take it apart in order."""
+"""Server lifecycle: assemble the components, run them, and shut them down in order."""
 
 from __future__ import annotations
 
@@ -46,11 +46,10 @@ log = logging.getLogger("palserver")
 
 
 class LicenseServer:
-    """A license server. `run` works on any thread, and handles no signals.
+    """A complete license server. `run` works on any thread and installs no signal handlers.
 
-    `stop` and `reread` return at once. They may be called from any thread or signal handler, also
-    before `run`. ``on_ready`` is called when the server listens; with ``waits_for_address``
-    also when it begins to wait for the network, instead of failing.
+    `stop` and `reread` do not block. They are safe to call from any thread or signal handler, even
+    before `run`.
     """
 
     def __init__(
@@ -60,13 +59,18 @@ class LicenseServer:
         *,
         wait_for_address: bool = False,
     ) -> None:
-        self._waits_for_address = wait_for_address
+        """Create a server that calls ``on_ready`` once it is listening.
+
+        With ``wait_for_address``, the server waits for the network instead of failing if its
+        address is unavailable, and also calls ``on_ready`` when it starts waiting.
+        """
+        self._wait_for_address = wait_for_address
         self._settings, self._on_ready = settings, on_ready
         self._loop = _new_loop()
-        self._stop, self._reread = asyncio.Event(), asyncio.Event()
+        self._stop_requested, self._reread_requested = asyncio.Event(), asyncio.Event()
 
     def run(self) -> None:
-        """Serve until `stop`. Raises PalError if the server cannot start, or cannot go on."""
+        """Serve until `stop` is called. Raises PalError on a startup failure or fatal error."""
         with (
             asyncio.Runner(loop_factory=lambda: self._loop) as runner,
             reword_errors(self._settings),
@@ -75,23 +79,24 @@ class LicenseServer:
                 runner.run(self._run())
             except OSError as error:
                 raise ConfigError(
-                    f"Cannot run with the state folder {self._settings.state_dir}: {error}.",
+                    f"Cannot use the state directory {self._settings.state_dir}: {error}.",
                     advice=explain_unwritable(self._settings.state_dir)
-                    or "Free space on its disk.",
+                    or "Free up space on its disk.",
                 ) from error
 
     def stop(self) -> None:
-        """Answer what was decided, and let `run` return. Held seats stay stored."""
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._stop.set)
+        """Request a graceful shutdown. Pending responses are sent, and held seats are preserved."""
+        with suppress(RuntimeError):  # The loop is already closed.
+            self._loop.call_soon_threadsafe(self._stop_requested.set)
 
     def reread(self) -> None:
-        """Read the files again. The result is in the log."""
+        """Request a configuration reload. The result is logged."""
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._reread.set)
+            self._loop.call_soon_threadsafe(self._reread_requested.set)
 
     async def _run(self) -> None:
-        settings, sockets_limit = self._settings, raise_descriptor_limit()
+        """Acquire the server's resources, serve, and release them in reverse order."""
+        settings, max_sockets = self._settings, raise_descriptor_limit()
         files = load_server_files(settings)
         settings = fill_derived_settings(settings, files)
         files = replace(files, settings=settings)
@@ -101,49 +106,55 @@ class LicenseServer:
             stack.enter_context(lock_state_dir(settings.state_dir))
             vendor = files.license.features[0].vendor
             debug_log = stack.enter_context(DebugLog(settings.state_dir, vendor).installed())
-            if self._waits_for_address:
+            if self._wait_for_address:
                 await address_monitor.wait_for_address(
-                    files.server, settings.listen, self._stop, self._on_ready
+                    files.server, settings.listen, self._stop_requested, self._on_ready
                 )
-                if self._stop.is_set():
+                if self._stop_requested.is_set():
                     return
             port_alerts: list[Alert] = []
             sockets = machine.open_listeners(files.server, settings.listen, port_alerts)
             for sock in sockets:
                 stack.enter_context(sock)
-            # Before the member of etcd rewrites its configuration, which names the old partners.
-            servers = recall_servers(settings.state_dir, files, clock.wall_s())
-            member_alerts: list[Alert] = []
-            member = None
+            # This must run before managed etcd rewrites its config, which lists the old peers.
+            server_history = recall_servers(settings.state_dir, files, clock.wall_s())
+            etcd_alerts: list[Alert] = []
+            etcd = None
             if settings.with_etcd:
                 from palserver.triad.managed_etcd.supervisor import EtcdSupervisor
 
-                member = EtcdSupervisor(settings, files, member_alerts)
-                await stack.enter_async_context(member.running())
+                etcd = EtcdSupervisor(settings, files, etcd_alerts)
+                await stack.enter_async_context(etcd.running())
             if settings.uses_etcd:
                 save_etcd_mode(settings)
-            # Unwound after the store, so that a handover waits for no client.
-            last = await stack.enter_async_context(AsyncExitStack())
+            # These run after the store is closed, so that slow clients cannot delay a handover.
+            final_cleanup = await stack.enter_async_context(AsyncExitStack())
             port = sockets[0].getsockname()[1]
             node, admin = _create_node(
-                settings, files, debug_log, lock, port, server_history=servers, managed_etcd=member
+                settings,
+                files,
+                debug_log,
+                lock,
+                port,
+                server_history=server_history,
+                managed_etcd=etcd,
             )
-            addresses = [each.getsockname()[0] for each in sockets]
+            addresses = [sock.getsockname()[0] for sock in sockets]
             node.addresses = addresses
             node.alerts_by_source["listen"] = machine.check_loopback_only(
                 files.server, settings.listen, addresses
             )
             node.alerts_by_source["port"] = port_alerts
-            node.alerts_by_source["member"] = member_alerts
+            node.alerts_by_source["member"] = etcd_alerts
             stack.push_async_callback(node.store.close)
-            last.callback(node.history.close)
-            last.push_async_callback(node.history.flush)
-            last.callback(node.events.close)
+            final_cleanup.callback(node.history.close)
+            final_cleanup.push_async_callback(node.history.flush)
+            final_cleanup.callback(node.events.close)
             execute = with_audit_log(admin.execute, node.events)
-            web = WebServer(node, sockets_limit, execute)
-            last.push_async_callback(web.close)
-            local = partial(_execute_locally, admin, execute)
-            await stack.enter_async_context(accept_commands(settings.state_dir, local))
+            web = WebServer(node, max_sockets, execute)
+            final_cleanup.push_async_callback(web.close)
+            execute_local = partial(_execute_local_command, admin, execute)
+            await stack.enter_async_context(accept_commands(settings.state_dir, execute_local))
             await self._serve(node, web, admin, sockets)
 
     async def _serve(
@@ -153,13 +164,14 @@ class LicenseServer:
         admin: AdminCommandHandler,
         sockets: Sequence[socket.socket],
     ) -> None:
+        """Start the background tasks, signal readiness, and run until asked to stop."""
         execute = with_audit_log(admin.execute, node.events)
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(node.run())
-                is_single = not node.files.license.is_triad
-                # A server that asks its former servers answers meanwhile: they may be asking too.
-                if is_single and not node.suspension_reason:
+                is_standalone = not node.files.license.is_triad
+                # Do not wait while suspended: the previous servers may be probing this one too.
+                if is_standalone and not node.suspension_reason:
                     await node.became_master.wait()
                     await admin.check_startup_config()
                 chores = (web.serve(sockets), node.tick_forever(), self._reread_on_demand(execute))
@@ -168,40 +180,40 @@ class LicenseServer:
                 tasks.append(group.create_task(admin.previous_servers.watch()))
                 tasks.append(group.create_task(node.publish_health()))
                 tasks.append(group.create_task(admin.sync_server_keys()))
-                tasks.append(group.create_task(_listen_on_late_addresses(node, web, sockets)))
-                if is_single:
-                    await admin.previous_servers.has_asked.wait()
+                tasks.append(group.create_task(_listen_on_new_addresses(node, web, sockets)))
+                if is_standalone:
+                    await admin.previous_servers.first_probe_done.wait()
                     if not node.suspension_reason:
                         await node.became_master.wait()
-                _announce(node, sockets)
+                _log_startup(node, sockets)
                 self._on_ready()
-                await self._stop.wait()
-                log.info("Stopping. Held seats are kept.")
+                await self._stop_requested.wait()
+                log.info("Stopping. Held seats are preserved.")
                 admin.change_warnings.note_stop()
                 node.stop()
                 for task in tasks:
                     task.cancel()
-        except ExceptionGroup as failed:
-            raise failed.exceptions[0] from None
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
 
     async def _reread_on_demand(self, execute: CommandHandler) -> None:
-        while await self._reread.wait():
-            self._reread.clear()
-            with suppress(PalError):  # it is logged
+        while await self._reread_requested.wait():
+            self._reread_requested.clear()
+            with suppress(PalError):  # Already logged.
                 await execute("reread", {"by": {"user": "SIGHUP"}})
 
 
-async def _execute_locally(
+async def _execute_local_command(
     admin: AdminCommandHandler, execute: CommandHandler, command: str, arguments: Mapping[str, Any]
 ) -> Mapping[str, object]:
-    """Add ``check``. It reads any file that it is given, so no other machine may ask for it."""
+    """Run a local admin command. ``check`` is local-only because it can read arbitrary files."""
     if command == "check":
         return await admin.check(arguments["flags"], load_server_files)
     return await execute(command, arguments)
 
 
 def load_server_files(settings: Settings, running: ServerLine | None = None) -> LoadedFiles:
-    """Return the files of a single server, or of one in a triad. Blocks. Raises ConfigError."""
+    """Load the configuration files, including a triad's etcd files. Blocks. Raises ConfigError."""
     files = load_files(settings, running)
     if not files.license.is_triad:
         return files
@@ -220,18 +232,22 @@ def _create_node(
     server_history: ServerHistory | None = None,
     managed_etcd: EtcdSupervisor | None = None,
 ) -> tuple[ServerNode, AdminCommandHandler]:
+    """Create the node and its admin handler, backed by SQLite if standalone or etcd otherwise."""
     server_history = server_history or recall_servers(settings.state_dir, files, clock.wall_s())
     if not files.license.is_triad and server_history.former:
+        # The previous license's servers may still be running, so defer migrating the seats.
         store = LazySqliteStore(settings.state_dir, server_history.cluster, migrate_to_standalone)
-        single = ServerNode(settings, files, store, debug_log, port=port)
-        admin = AdminCommandHandler(single, lock, server_history)
+        standalone = ServerNode(settings, files, store, debug_log, port=port)
+        admin = AdminCommandHandler(standalone, lock, server_history)
         store.get_highest_seen_term = lambda: admin.previous_servers.memory.term
-        return single, admin
+        return standalone, admin
     if not files.license.is_triad:
         migrate_to_standalone(settings.state_dir)
-        single = ServerNode(settings, files, SqliteStore(settings.state_dir), debug_log, port=port)
-        return single, AdminCommandHandler(single, lock, server_history)
-    # A single server needs no HTTP client.
+        standalone = ServerNode(
+            settings, files, SqliteStore(settings.state_dir), debug_log, port=port
+        )
+        return standalone, AdminCommandHandler(standalone, lock, server_history)
+    # Imported lazily, because a standalone server needs no HTTP client.
     from palserver.triad.admin.commands import TriadCommandHandler
     from palserver.triad.node import TriadNode, open_store
 
@@ -242,21 +258,23 @@ def _create_node(
     return node, TriadCommandHandler(node, lock, server_history, managed_etcd)
 
 
-async def _listen_on_late_addresses(
+async def _listen_on_new_addresses(
     node: ServerNode, web: WebServer, sockets: Sequence[socket.socket]
 ) -> None:
-    server, wanted = node.files.server, node.settings.listen
-    addresses, port = [each.getsockname()[0] for each in sockets], sockets[0].getsockname()[1]
-    host, _ = machine.get_listen_endpoint(server, wanted)
+    """Listen on addresses that appear after startup, such as when the network comes up late."""
+    server, listen = node.files.server, node.settings.listen
+    addresses, port = [sock.getsockname()[0] for sock in sockets], sockets[0].getsockname()[1]
+    host, _ = machine.get_listen_endpoint(server, listen)
     async for sock in address_monitor.bind_new_addresses(host, port, addresses):
         addresses.append(sock.getsockname()[0])
         node.addresses = addresses
-        node.alerts_by_source["listen"] = machine.check_loopback_only(server, wanted, addresses)
+        node.alerts_by_source["listen"] = machine.check_loopback_only(server, listen, addresses)
         web.add_listener(sock)
 
 
-def _announce(node: ServerNode, sockets: Sequence[socket.socket]) -> None:
-    addresses = [each.getsockname()[:2] for each in sockets]
+def _log_startup(node: ServerNode, sockets: Sequence[socket.socket]) -> None:
+    """Log the listening addresses, with a hint if they are all loopback addresses."""
+    addresses = [sock.getsockname()[:2] for sock in sockets]
     log.info(
         "%s %s %s (%s, ttl %g s). State folder: %s",
         node.config.software,
@@ -267,8 +285,10 @@ def _announce(node: ServerNode, sockets: Sequence[socket.socket]) -> None:
         node.settings.state_dir,
     )
     if all(is_loopback(host) for host, _ in addresses):
-        advice = replace_flags_with_ini_keys("--listen 0.0.0.0", node.settings)
-        log.info("Other machines cannot reach a loopback address. For them: %s", advice)
+        setting = replace_flags_with_ini_keys("--listen 0.0.0.0", node.settings)
+        log.info(
+            "Listening only on loopback. To accept connections from other machines, use %s", setting
+        )
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
@@ -283,7 +303,7 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 
 
 def _report_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log an error of the event loop, except uvloop's late write to a closed TLS connection."""
+    """Log event loop errors, except for uvloop's late writes to closed TLS connections."""
     is_tls = context.get("message") == "Fatal error on SSL protocol"
     if not (is_tls and str(context.get("exception")).endswith("the handler is closed")):
         loop.default_exception_handler(context)

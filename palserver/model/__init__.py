@@ -11,7 +11,7 @@ as T10 or G2 refer to docs/explanation/high-availability.md.
     problems.py        error responses (RFC 9457) and the protocol's time format
     matched_text.py    message text that other releases search for
     limits.py          limits on client input
-    parking.py         requests that are waiting for a master
+    long_poll.py       requests that are waiting for a master
     node_config.py     the pools, options and timing that the licensing rules use
     timing.py          failover time, lease TTL and polling intervals
     roles.py           primary, secondary and tertiary

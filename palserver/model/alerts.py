@@ -1,4 +1,4 @@
-"""What needs an administrator's attention: the ``warnings`` of the status reply."""
+"""Alerts for the administrator, reported as ``warnings`` in the status response."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from palserver.model.timing import LONG_AGO
 MAX_NAMES_SHOWN = 3
 
 LinesByFeature = Mapping[str, Sequence[PoolLine]]
-"""The license lines behind each feature."""
+"""The license lines that provide each feature's seats."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alert:
-    """One warning, with its cause and remedy in ``text``. Clients see it, so it names no path."""
+    """A warning that states a problem and its fix. Clients can read it, so it has no file paths."""
 
     kind: str
     text: str
 
 
 class ServerHealth(NamedTuple):
-    """A server's health: the state that its ``/healthz`` names, and the texts of its alerts."""
+    """A server's ``/healthz`` state and the text of its alerts."""
 
     health: str
     warnings: Sequence[str]
 
 
 def abbreviate_names(names: Sequence[str]) -> str:
-    """Return the first names, and how many more there are."""
+    """Join the first few names and count the rest, as in ``a, b, c and 2 more``."""
     more = len(names) - MAX_NAMES_SHOWN
     return ", ".join(names[:MAX_NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")
 
@@ -51,10 +51,10 @@ def license_alerts(
     warn_before_s: float,
     ignored_files: Sequence[str] = (),
 ) -> Iterator[Alert]:
-    """Warn of seats that end soon, and of pools whose lines have all ended; once for each date.
+    """Yield one alert per near or past license expiry date, and one if no license is usable.
 
-    ``coming`` has the pools that take the place of these, by the time at which they do.
-    ``unread`` names the files that are passed over as ``.txt``; one of them may be the renewal.
+    ``upcoming`` maps future times to the license lines that take effect then. ``ignored_files``
+    were skipped for their ``.txt`` extension, and are mentioned because one may be the renewal.
     """
     ending: dict[float, list[str]] = {}
     for feature, lines in pools.items():
@@ -65,26 +65,31 @@ def license_alerts(
             if (is_near and not _is_renewed(stages, end)) or wall_s >= end == last:
                 ending.setdefault(end, []).append(feature)
     for end, features in sorted(ending.items()):
-        text = _ending("license", f"A license of {abbreviate_names(features)}", end, wall_s).text
+        text = _expiry_alert(
+            "license", f"A license for {abbreviate_names(features)}", end, wall_s
+        ).text
         if ignored_files:
-            text += f" {abbreviate_names(ignored_files)} {'are' if ignored_files[1:] else 'is'} not read. {REMOVE_TXT_ADVICE}"
+            text += (
+                f" {abbreviate_names(ignored_files)} {'are' if ignored_files[1:] else 'is'}"
+                f" not read. {REMOVE_TXT_ADVICE}"
+            )
         yield Alert(kind="license", text=text)
     if not pools:
-        text = "No seat is granted: the license has no line that is served. The log says why."
+        text = "Cannot grant seats: the license has no usable lines. See the log for details."
         yield Alert(kind="license", text=text)
     elif not has_valid_line(pools, wall_s) and not any(end <= wall_s for end in ending):
         text = (
-            "No seat is granted: no license line that is served has started. Check the server's"
-            " clock, and see its log."
+            "Cannot grant seats: the license's start date is in the future. Check the server's"
+            " clock and log."
         )
         yield Alert(kind="license", text=text)
 
 
-def _is_renewed(stages: Mapping[float, Sequence[PoolLine]], end_s: float) -> bool:
-    """Whether each version has as many seats from this time on as before it."""
+def _is_renewed(timeline: Mapping[float, Sequence[PoolLine]], change_s: float) -> bool:
+    """Whether every version has at least as many seats at ``change_s`` as just before."""
     before, after = (
-        valid_spans(stages[max(at for at in stages if at <= wall_s)], wall_s)
-        for wall_s in (end_s - 1, end_s)
+        valid_spans(timeline[max(start_s for start_s in timeline if start_s <= wall_s)], wall_s)
+        for wall_s in (change_s - 1, change_s)
     )
     versions = {span.line.version for span in before}
     return all(count_for_version(after, v) >= count_for_version(before, v) for v in versions)
@@ -93,12 +98,12 @@ def _is_renewed(stages: Mapping[float, Sequence[PoolLine]], end_s: float) -> boo
 def certificate_alerts(
     until_s: float, wall_s: float, purpose: str = "TLS", *, warn_before_s: float
 ) -> Iterator[Alert]:
-    """Warn of a certificate that ends soon, or has ended."""
+    """Yield an alert if a certificate has expired or will expire soon."""
     if until_s <= wall_s + warn_before_s:
-        yield _ending("certificate", f"The {purpose} certificate", until_s, wall_s)
+        yield _expiry_alert("certificate", f"The {purpose} certificate", until_s, wall_s)
 
 
-def _ending(kind: str, subject: str, until_s: float, wall_s: float) -> Alert:
+def _expiry_alert(kind: str, subject: str, until_s: float, wall_s: float) -> Alert:
     verb = "expires" if wall_s < until_s else "expired"
     last_day = format_utc(until_s - 1)[:10]
     text = f"{subject} {verb} on {last_day}. Install a new one, and run `palserver reread`."

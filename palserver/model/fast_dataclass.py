@@ -1,4 +1,4 @@
-"""A cheaper dataclass, for values that are made for each request or for each seat."""
+"""A lightweight dataclass for objects that are created per request or per seat."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ Instance = TypeVar("Instance")
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
 def fast_dataclass(cls: type[Instance]) -> type[Instance]:
-    """Make a slotted, keyword-only dataclass that is frozen for the type checker only.
+    """Create a slotted, keyword-only dataclass that only type checkers treat as frozen.
 
-    With the guard of ``frozen=True`` it takes twice as long to create an instance. Only
-    ``__init__`` is generated: compiling the other methods would delay each start.
-    All members are compared and shown.
+    ``frozen=True`` would double the cost of creating an instance. Only ``__init__`` is generated,
+    because compiling the other methods slows startup. They are added here, and use all fields.
     """
-    made: Any = dataclass(slots=True, kw_only=True, eq=False, repr=False)(cls)
-    members = attrgetter("__class__", *made.__slots__)
-    made.__eq__ = lambda self, other: (
-        members(self) == members(other) if type(other) is made else NotImplemented
+    new_cls: Any = dataclass(slots=True, kw_only=True, eq=False, repr=False)(cls)
+    get_values = attrgetter("__class__", *new_cls.__slots__)
+    new_cls.__eq__ = lambda self, other: (
+        get_values(self) == get_values(other) if type(other) is new_cls else NotImplemented
     )
-    made.__hash__ = lambda self: hash(members(self))
-    made.__repr__ = _describe
-    return cast("type[Instance]", made)
+    new_cls.__hash__ = lambda self: hash(get_values(self))
+    new_cls.__repr__ = _repr
+    return cast("type[Instance]", new_cls)
 
 
-def _describe(value: Any) -> str:
-    members = ", ".join([f"{name}={getattr(value, name)!r}" for name in value.__slots__])
-    return f"{type(value).__name__}({members})"
+def _repr(value: Any) -> str:
+    fields = ", ".join([f"{name}={getattr(value, name)!r}" for name in value.__slots__])
+    return f"{type(value).__name__}({fields})"

@@ -1,6 +1,7 @@
-"""Encode and decode JSON, and read its members: check their types, or raise `FieldError`.
+"""JSON encoding, decoding and field validation.
 
-Every reader takes the value and the member's name, which the message repeats.
+Each ``read_*`` validator takes a value and its field name. It returns the value, or raises a
+`FieldError` that names the field. The validators are public, because custom faults use them.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, NoReturn
 
 from palserver.model.limits import MAX_JSON_INTEGER, MAX_TEXT_LENGTH
 
-# Optional, and only for the usual cases: the standard library decides all others.
+# msgspec is an optional fast path. Edge cases fall back to the standard library.
 try:
     from msgspec import DecodeError
     from msgspec import json as fast_json
@@ -23,46 +24,47 @@ except ImportError:
     HAS_MSGSPEC = False
 
 _UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
-_SHOWN_CHARACTERS = 60
+_MAX_QUOTED_LENGTH = 60
 
 Reader = Callable[[Any, str], Any]
-"""Takes a value and the name of its member. Returns the value, or raises `FieldError`."""
+"""A validator: takes a value and its field name, and returns the value or raises `FieldError`."""
 
 
 class FieldError(ValueError):
-    """A member is missing, has the wrong type, or is out of range. The message is a sentence."""
+    """A field is missing, has the wrong type, or is out of range. The message is a sentence."""
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
-    return number if math.isfinite(number) else _not_a_number(text)
+    return number if math.isfinite(number) else _reject_number(text)
 
 
-def _not_a_number(text: str) -> NoReturn:
+def _reject_number(text: str) -> NoReturn:
     raise ValueError(f"{text[:MAX_TEXT_LENGTH]} is not a JSON number")
 
 
-_DECODER = json.JSONDecoder(parse_float=_finite, parse_constant=_not_a_number)
-_COMPACT = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False)
-_SPACED = json.JSONEncoder(default=dict, allow_nan=False, check_circular=False)
+_DECODER = json.JSONDecoder(parse_float=_parse_finite_float, parse_constant=_reject_number)
+_COMPACT_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False)
+_SPACED_ENCODER = json.JSONEncoder(default=dict, allow_nan=False, check_circular=False)
 
 
 def to_json(value: object, *, spaced: bool = False) -> str:
-    """Encode as one line of ASCII. Raises ValueError for a number that JSON cannot represent."""
+    """Encode a value as one line of ASCII JSON. Raises ValueError for NaN or infinity."""
     if HAS_MSGSPEC:
         try:
             content = fast_json.encode(value)
-            # msgspec writes null for NaN and infinity.
+            # msgspec is faster, but silently encodes NaN and infinity as null. Leave any output
+            # with a null to the standard library.
             if b"null" not in content:
                 content = fast_json.format(content, indent=0) if spaced else content
                 return content.decode("ascii")
         except (TypeError, UnicodeError):
             pass
-    return (_SPACED if spaced else _COMPACT).encode(value)
+    return (_SPACED_ENCODER if spaced else _COMPACT_ENCODER).encode(value)
 
 
 def from_json(content: bytes) -> Any:
-    """Decode JSON in UTF-8 with finite numbers. Raises ValueError, or RecursionError."""
+    """Decode UTF-8 JSON, allowing only finite numbers. Raises ValueError or RecursionError."""
     if HAS_MSGSPEC:
         try:
             return fast_json.decode(content)
@@ -73,10 +75,10 @@ def from_json(content: bytes) -> Any:
 
 
 def read_int(value: object, name: str, *, minimum: int = 0, maximum: int = MAX_JSON_INTEGER) -> int:
-    """Read an integer. 1.0 is one too, since JSON does not distinguish them."""
+    """Validate an integer. Accepts 1.0, because JSON does not distinguish it from 1."""
     number = int(value) if isinstance(value, float) and value.is_integer() else value
     if not isinstance(number, int) or isinstance(number, bool) or not minimum <= number <= maximum:
-        raise _must_be(name, f"an integer from {minimum} to {maximum}", value)
+        raise _invalid_field_error(name, f"an integer from {minimum} to {maximum}", value)
     return number
 
 
@@ -88,91 +90,95 @@ def read_number(
     maximum: float = MAX_JSON_INTEGER,
     is_open: bool = False,
 ) -> float:
-    """Read a finite number, such as a duration in seconds; ``is_open`` refuses the minimum."""
+    """Validate that a JSON field is a number in range. ``is_open`` makes the minimum exclusive."""
     if (
         not isinstance(value, int | float)
         or isinstance(value, bool)
         or not minimum <= value <= maximum
     ):
-        raise _must_be(name, f"a number from {minimum:g} to {maximum:g}", value)
+        raise _invalid_field_error(name, f"a number from {minimum:g} to {maximum:g}", value)
     if is_open and value == minimum:
-        raise _must_be(name, f"above {minimum:g}", value)
+        raise _invalid_field_error(name, f"above {minimum:g}", value)
     return float(value)
 
 
 def read_text(
     value: object, name: str, *, minimum: int = 0, maximum: int = MAX_JSON_INTEGER
 ) -> str:
-    """Read a string whose length is within the limits."""
+    """Validate a string and its length."""
     if not isinstance(value, str) or not minimum <= len(value) <= maximum:
         limits = "" if maximum == MAX_JSON_INTEGER else f" of {minimum} to {maximum} characters"
-        raise _must_be(name, f"a text{limits}", value)
+        raise _invalid_field_error(name, f"a string{limits}", value)
     return value
 
 
 def printable(*, minimum: int = 0, maximum: int) -> Reader:
-    """Return a reader of a text without control characters, line separators and lone surrogates."""
+    """Build a string validator that rejects control characters, line separators and surrogates."""
 
     def read(value: object, name: str) -> str:
+        # Fast path: isprintable() is stricter than the pattern below.
         if isinstance(value, str) and minimum <= len(value) <= maximum and value.isprintable():
             return value
         text = read_text(value, name, minimum=minimum, maximum=maximum)
         if _UNPRINTABLE.search(text):
-            raise _must_be(name, "printable", value)
+            raise _invalid_field_error(name, "printable", value)
         return text
 
     return read
 
 
 def read_bool(value: object, name: str) -> bool:
-    """Read true or false."""
+    """Validate a boolean."""
     if not isinstance(value, bool):
-        raise _must_be(name, "true or false", value)
+        raise _invalid_field_error(name, "true or false", value)
     return value
 
 
 def read_list(value: object, name: str) -> list[object]:
-    """Read a list; its entries are not checked."""
+    """Validate a list, without checking its items."""
     if not isinstance(value, list):
-        raise _must_be(name, "a list", value)
+        raise _invalid_field_error(name, "a list", value)
     return value
 
 
 def read_object(value: object, name: str) -> dict[str, object]:
-    """Read an object; its members are not checked."""
+    """Validate an object, without checking its fields."""
     if not isinstance(value, dict):
-        raise _must_be(name, "an object", value)
+        raise _invalid_field_error(name, "an object", value)
     return value
 
 
 def read_members(
     value: object, name: str, *, readers: Mapping[str, Reader], needed: Collection[str] = ()
 ) -> dict[str, Any]:
-    """Read an object, each member with its reader. Members without a reader are dropped."""
-    members = read_object(value, name)
+    """Validate a JSON object, using the validator in ``readers`` for each field.
+
+    Unknown fields are dropped. Raises FieldError if a ``needed`` field is missing.
+    """
+    fields = read_object(value, name)
     prefix = f"{name}." if name else ""
-    for member in needed:
-        if member not in members:
-            raise FieldError(f"{prefix}{member} is missing.")
+    for key in needed:
+        if key not in fields:
+            raise FieldError(f"{prefix}{key} is missing.")
     return {
-        member: read(members[member], prefix + member)
-        for member, read in readers.items()
-        if member in members
+        key: validate(fields[key], prefix + key)
+        for key, validate in readers.items()
+        if key in fields
     }
 
 
 def or_none(read: Reader) -> Reader:
-    """Return a reader of null, and of what ``read`` reads."""
+    """Wrap a validator so that it also accepts null."""
     return lambda value, name: None if value is None else read(value, name)
 
 
 def describe(value: object) -> str:
-    """The value as short JSON for a message; of a list or an object, only that it is one."""
+    """Format a value briefly for an error message. Lists and objects show only their type."""
     if isinstance(value, dict | list):
         return "an object" if isinstance(value, dict) else "a list"
     text = json.dumps(value, default=repr)
-    return text if len(text) <= _SHOWN_CHARACTERS else f"{text[: _SHOWN_CHARACTERS - 3]}..."
+    return text if len(text) <= _MAX_QUOTED_LENGTH else f"{text[: _MAX_QUOTED_LENGTH - 3]}..."
 
 
-def _must_be(name: str, wanted: str, value: object) -> FieldError:
-    return FieldError(f"{name} must be {wanted}, got {describe(value)}.")
+def _invalid_field_error(name: str, expected: str, value: object) -> FieldError:
+    return FieldError(f"{name} must be {expected}, got {describe(value)}.")

@@ -1,12 +1,12 @@
-"""The license lines behind a pool, and which seats they give for a version at a time.
+"""A pool's license lines, and the seats that they provide for a given version and time.
 
-Each line adds a range of seat numbers, its `SeatSpan`, in the order of the file: the first five seats
-of a pool may end this year, and its last two may be for an older version.
+Each line contributes a range of seat indexes (a `SeatSpan`), in file order. For example, a pool's
+first five seats may expire this year, while its last two cover only an older version.
 
-*Rival orders* are FEATURE lines of one name in different files
-(``palclient.licenses.overlapping_orders``). Each has its own seat numbers, but together they give
-only as many seats as the largest. So count seats with `count_seats`: a sum would grant more than
-was bought.
+*Overlapping orders* are FEATURE lines for the same feature in different files (see
+``palclient.licenses.overlapping_orders``). Each has its own seat indexes, but together they provide
+only as many seats as the largest. Always use `count_seats`, because a plain sum would grant more
+seats than were purchased.
 """
 
 from __future__ import annotations
@@ -22,29 +22,29 @@ from palserver.model.problems import ApiResponse, format_utc, problem_response
 from palserver.model.timing import LONG_AGO, NEVER
 
 DEFAULT_SORT = 100
-"""The ``sort=`` of a line without one, as in FLEXnet."""
+"""The default value of ``sort=``, as in FLEXnet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolLine:
-    """What a FEATURE or INCREMENT line adds to one pool.
+    """The seats that one FEATURE or INCREMENT line contributes to a pool.
 
     Attributes:
-        version: The highest version that its seats are for.
-        from_s: Start, in seconds since 1970.
-        until_s: End, in seconds since 1970.
-        borrow_s: How long its seats may be borrowed (BORROW), in seconds; 0: not at all.
-        source: Its place, such as ``license.dat, line 5``.
+        version: The highest licensed version.
+        from_s: The start, as a Unix time.
+        until_s: The expiry, as a Unix time.
+        max_borrow_s: The maximum borrow period (BORROW), or 0 if borrowing is not allowed.
+        source: The line's location, such as ``license.dat, line 5``.
         vendor: The vendor daemon that serves it.
-        shared_by: The members of the holder in which checkouts must agree to share seats
-            (DUP_GROUP); None if they never do.
-        package: The package that it is a component of, or empty.
-        suite: The same, if each of its seats also needs a seat of that package.
-        is_overdraft: These are the extra seats of the line's OVERDRAFT.
-        shows_terms: Whether grants name its end and its ``vendor_string``.
-        sort: Lines with a lower number are used first.
-        rivalry: Names the set of rival orders that the line belongs to; empty if it has no rivals.
-        rival: Tells the orders of a set apart: 0 for the winner, and for a line without rivals.
+        shared_by: The holder fields that must match for checkouts to share seats (DUP_GROUP), or
+            None if seats are never shared.
+        package: The package of which it is a component, if any.
+        suite: That package, if each seat also requires a seat of the package.
+        is_overdraft: Whether these are the line's extra OVERDRAFT seats.
+        shows_terms: Whether grants include the expiry date and ``vendor_string``.
+        sort: Lines with lower values are used first.
+        overlap_group: Identifies the line's set of overlapping orders, if any.
+        overlap_rank: Identifies the order in that set. 0 for the preferred order, or if no overlap.
     """
 
     version: str
@@ -70,14 +70,14 @@ class PoolLine:
 
 
 class SeatSpan(NamedTuple):
-    """A license line, and the numbers of its seats in the pool."""
+    """A license line and its range of seat indexes in the pool."""
 
     line: PoolLine
     seats: range
 
 
 def all_spans(lines: Iterable[PoolLine]) -> list[SeatSpan]:
-    """Number the seats of a pool's lines."""
+    """Assign consecutive seat indexes to a pool's lines."""
     spans = []
     first = 0
     for line in lines:
@@ -89,70 +89,75 @@ def all_spans(lines: Iterable[PoolLine]) -> list[SeatSpan]:
 def valid_spans(
     lines: Iterable[PoolLine], wall_s: float, max_overdraft: int | None = None
 ) -> list[SeatSpan]:
-    """The seats that are valid now, with at most ``max_overdraft`` of overdraft."""
+    """Return the seat range of each license line that is valid at ``wall_s``.
+
+    Overdraft seats (extras beyond the purchased count) are capped at ``max_overdraft`` in total.
+    """
     spans = [span for span in all_spans(lines) if span.line.is_valid_at(wall_s)]
     if max_overdraft is None:
         return spans
-    allowed = Counter[str]()
-    for at, (line, seats) in enumerate(spans):
+    overdraft_by_group = Counter[str]()
+    for index, (line, seats) in enumerate(spans):
         if line.is_overdraft:
-            # A rival shares the overdraft that its winner was allowed, so that is not taken twice.
-            shared = allowed[line.overlap_group] if line.overlap_rank else 0
-            spans[at] = SeatSpan(line, seats[: shared + max_overdraft])
-            added = max(0, len(spans[at].seats) - shared)
-            allowed[line.overlap_group] += added
+            # Overlapping licenses share their seats, so the ones ranked after the first reuse the
+            # group's overdraft without counting against the cap again.
+            shared = overdraft_by_group[line.overlap_group] if line.overlap_rank else 0
+            spans[index] = SeatSpan(line, seats[: shared + max_overdraft])
+            added = max(0, len(spans[index].seats) - shared)
+            overdraft_by_group[line.overlap_group] += added
             max_overdraft -= added
     return spans
 
 
 def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = None) -> int:
-    """How many of these seats can be held at a time.
+    """Count how many seats in these ranges can be checked out at the same time.
 
-    If they are only some of the valid seats, pass all as ``pool``: rival orders together carry as
-    many seats as the largest of them, which may be among the others.
+    Seats normally add up, but overlapping license orders (purchases of the same feature) provide
+    only as many as the largest. If ``spans`` is a subset, pass all valid ranges as ``pool``,
+    because the largest order may be outside the subset.
     """
     seats = 0
-    shared = []
+    overlapping = []
     for span in spans:
         if span.line.overlap_group:
-            shared.append(span)
+            overlapping.append(span)
         else:
             seats += len(span.seats)
-    if not shared:
+    if not overlapping:
         return seats
-    pool = pool or shared
-    for rivalry in {span.line.overlap_group for span in shared}:
-        own = [span for span in shared if span.line.overlap_group == rivalry]
-        regular = sum(len(span.seats) for span in own if not span.line.is_overdraft)
-        overdraft = sum(len(span.seats) for span in own if span.line.is_overdraft)
-        most_regular = largest_order_size(
-            [span for span in pool if not span.line.is_overdraft], rivalry
+    pool = pool or overlapping
+    for group in {span.line.overlap_group for span in overlapping}:
+        in_group = [span for span in overlapping if span.line.overlap_group == group]
+        regular = sum(len(span.seats) for span in in_group if not span.line.is_overdraft)
+        overdraft = sum(len(span.seats) for span in in_group if span.line.is_overdraft)
+        max_regular = largest_order_size(
+            [span for span in pool if not span.line.is_overdraft], group
         )
-        seats += min(min(regular, most_regular) + overdraft, largest_order_size(pool, rivalry))
+        seats += min(min(regular, max_regular) + overdraft, largest_order_size(pool, group))
     return seats
 
 
-def largest_order_size(pool: Iterable[SeatSpan], rivalry: str) -> int:
-    """How many seats the largest of some rival orders has in a pool."""
+def largest_order_size(pool: Iterable[SeatSpan], group: str) -> int:
+    """Return the seat count of the largest order in a group of overlapping orders."""
     by_order = Counter[int]()
     for line, seats in pool:
-        if line.overlap_group == rivalry:
+        if line.overlap_group == group:
             by_order[line.overlap_rank] += len(seats)
     return max(by_order.values(), default=0)
 
 
 def count_for_version(pool: Sequence[SeatSpan], version: str) -> int:
-    """How many seats of a pool can run this version at a time."""
+    """Count the seats in a pool that can run this version at the same time."""
     return count_seats([span for span in pool if covers_version(span.line, version)], pool)
 
 
 def has_overlapping_orders(lines: Iterable[PoolLine]) -> bool:
-    """Whether some of these lines are rival orders."""
+    """Whether any of these lines belong to overlapping orders."""
     return any(line.overlap_rank for line in lines)
 
 
 def describe_orders(lines: Iterable[PoolLine]) -> str:
-    """Name each line: ``5 of version 1.0 and 2 of version 2.0 until 2030-12-31``."""
+    """List the lines, as in ``5 of version 1.0 and 2 of version 2.0 until 2030-12-31``."""
     return " and ".join(
         f"{line.seats}{' overdraft' * line.is_overdraft} of version {line.version}"
         + ("" if line.until_s == NEVER else f" until {format_expiry_date(line.until_s)}")
@@ -161,22 +166,23 @@ def describe_orders(lines: Iterable[PoolLine]) -> str:
 
 
 def describe_seats(lines: Sequence[PoolLine], wall_s: float) -> str:
-    """The seats that are valid now, and the others: ``3 seats (2 expired)``."""
+    """Summarize a feature's licensed seats for display, as in ``3 seats (2 expired)``."""
     valid = count_seats(valid_spans(lines, wall_s))
-    others = {
+    unusable = {
         "expired": sum(line.seats for line in lines if line.until_s <= wall_s),
         "not started": sum(line.seats for line in lines if wall_s < min(line.from_s, line.until_s)),
     }
-    rest = ", ".join(f"{seats} {why}" for why, seats in others.items() if seats)
-    text = f"{valid} seat{'s' * (valid != 1)}" + (f" ({rest})" if rest else "")
+    details = ", ".join(f"{seats} {reason}" for reason, seats in unusable.items() if seats)
+    text = f"{valid} seat{'s' * (valid != 1)}" + (f" ({details})" if details else "")
     if has_overlapping_orders(lines):
+        # Overlapping purchases do not add up, so list them to explain the total.
         orders = describe_orders(line for line in lines if line.is_valid_at(wall_s))
         return f"{text} at a time, out of {orders}"
     return text
 
 
 def lines_for_seats(spans: Iterable[SeatSpan], indexes: Sequence[int]) -> list[PoolLine]:
-    """The lines that have one of these seats, which must be sorted."""
+    """Return the lines that provide any of these seats. ``indexes`` must be sorted."""
     return [
         line
         for line, seats in spans
@@ -185,27 +191,32 @@ def lines_for_seats(spans: Iterable[SeatSpan], indexes: Sequence[int]) -> list[P
 
 
 def format_expiry_date(until_s: float) -> str:
-    """The end of a line as the protocol has it: ``2030-12-31`` or ``permanent``."""
+    """Format the last valid day for the protocol: ``2030-12-31`` or ``permanent``."""
     return "permanent" if until_s == NEVER else format_utc(until_s - 1)[:10]
 
 
 def summarize_pool(
     lines: Sequence[PoolLine], wall_s: float, max_overdraft: int | None = None
 ) -> dict[str, object]:
-    """What the usage report says of a pool: the seats that are valid now, and their license."""
+    """Build a feature's license summary for the usage report: seats, versions and expiry.
+
+    If no license line is valid at ``wall_s``, the details are taken from the invalid ones.
+    """
     spans = valid_spans(lines, wall_s, max_overdraft)
-    valid = [span.line for span in spans]
+    valid_lines = [span.line for span in spans]
     total = count_seats(spans)
     overdraft = total - count_seats(span for span in spans if not span.line.is_overdraft)
-    until_s = max(line.until_s for line in valid or lines)
-    versions = sorted({line.version for line in valid or lines}, key=version_key, reverse=True)
+    until_s = max(line.until_s for line in valid_lines or lines)
+    versions = sorted(
+        {line.version for line in valid_lines or lines}, key=version_key, reverse=True
+    )
     return {
         "total": total,
         **({"overdraft": overdraft} if overdraft else {}),
-        **({"orders": describe_orders(valid)} if has_overlapping_orders(valid) else {}),
+        **({"orders": describe_orders(valid_lines)} if has_overlapping_orders(valid_lines) else {}),
         "version": versions[0],
         **({"lower_versions": versions[1:]} if versions[1:] else {}),
-        "vendor": (valid or lines)[0].vendor,
+        "vendor": (valid_lines or lines)[0].vendor,
         "expires": format_expiry_date(until_s),
     }
 
@@ -213,27 +224,27 @@ def summarize_pool(
 def deny_if_unlicensed(
     feature: str, lines: Sequence[PoolLine], version: str, wall_s: float
 ) -> ApiResponse | None:
-    """Say why no seat of this pool is licensed for this version now; None when one is."""
+    """Return an error response unless a currently valid license line covers this version."""
     covering = [line for line in lines if covers_version(line, version)]
     if any(line.is_valid_at(wall_s) for line in covering):
         return None
     if not covering:
         line = max(lines, key=lambda line: version_key(line.version))
-        name = "version-not-covered"
-        reason = f"{feature!r} is licensed up to version {line.version}, not for {version}"
-    elif coming := [line for line in covering if line.from_s > wall_s]:
-        line = min(coming, key=lambda line: line.from_s)
-        name = "not-started"
-        reason = f"The license of {feature!r} starts on {format_utc(line.from_s)[:10]} in UTC"
+        error_type = "version-not-covered"
+        reason = f"{feature!r} is licensed only up to version {line.version}, not {version}"
+    elif future_lines := [line for line in covering if line.from_s > wall_s]:
+        line = min(future_lines, key=lambda line: line.from_s)
+        error_type = "not-started"
+        reason = f"The license for {feature!r} starts on {format_utc(line.from_s)[:10]} UTC"
     else:
         line = max(covering, key=lambda line: line.until_s)
-        name = "expired"
-        last = format_expiry_date(line.until_s)
-        reason = f"The license of {feature!r} has expired: its last day was {last} in UTC"
+        error_type = "expired"
+        last_day = format_expiry_date(line.until_s)
+        reason = f"The license for {feature!r} has expired. It was valid through {last_day} UTC"
     detail = f"{reason} ({line.source})." if line.source else f"{reason}."
-    return problem_response(name, detail, feature=feature)
+    return problem_response(error_type, detail, feature=feature)
 
 
 def covers_version(line: PoolLine, version: str) -> bool:
-    """Whether a line licenses this version. No line covers a text that is not a version."""
+    """Whether a line licenses this version. Always false for a malformed version."""
     return () < version_key(version) <= version_key(line.version)

@@ -1,24 +1,24 @@
-"""The limits on what a server accepts from its clients.
+"""Limits on client input.
 
-They are those of docs/reference/protocol.md, unless they are marked as our choice.
+They come from docs/reference/protocol.md, unless marked as implementation limits.
 """
 
 from __future__ import annotations
 
 MAX_IDS_PER_REQUEST = 1_000
-"""Ids in one renewal or return."""
+"""Applies to renewals and check-ins."""
 
 MAX_SEATS_PER_CHECKOUT = 10_000
-"""Our choice: seats of one checkout. The master serves nobody else while it makes their records."""
+"""Implementation limit: creating the seat records blocks all other requests."""
 
 MAX_LONG_POLL_S = 30
-"""The longest `Prefer: wait`, in seconds."""
+"""The maximum value of ``Prefer: wait``."""
 
 MAX_JSON_INTEGER = 2**53
-"""The largest integer. Beyond it JSON readers differ."""
+"""JSON parsers handle larger integers inconsistently."""
 
 MAX_NAME_LENGTH = 100
-"""Our choice: characters in the name of a feature, and in a version."""
+"""Implementation limit for feature names and versions, in characters."""
 
 MAX_TEXT_LENGTH = 256
-"""Our choice: characters in a nonce, and in each text of a holder."""
+"""Implementation limit for nonces and holder fields, in characters."""

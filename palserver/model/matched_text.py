@@ -3,7 +3,7 @@
 # Clients search the detail of an `overloaded` response for this, to advise checking the disk.
 CANNOT_STORE = "cannot store seats"
 
-# A refusal whose detail or title starts with one of these has no specific cause. Clients present
+# An error whose detail or title starts with one of these has no specific cause. Clients present
 # any other text as a cause that the administrator must fix.
 NO_PEERS = "This node can talk to neither of the others"
 NO_QUORUM_TITLE = "This node has no quorum"
@@ -15,5 +15,5 @@ LOG_PEER_CONNECTED = "Connected to"
 LOG_MASTER = "CONNECTED, master is"
 LOG_LISTENING = "listens on"
 
-# In a partner's response to an administrator's command, this means that it runs an older release.
+# In a peer's response to an administrator's command, this means that it runs an older release.
 UNKNOWN_COMMAND = "does not know"

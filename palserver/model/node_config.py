@@ -1,4 +1,4 @@
-"""What the licensing rules need to know of a server: its pools, its options and its times."""
+"""The part of a server's configuration that the licensing rules use: pools, options and timing."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ class NodeConfig:
     """The configuration of one server. Times are in seconds.
 
     Attributes:
-        triad: ``port@host`` of the three nodes in role order.
-        features: The seats of each pool.
-        heartbeat_s: Only goes into the digest. A triad puts the length of its lease in etcd here.
-        wall_epoch_s: The wall clock (seconds since 1970) when the monotonic clock was 0.
-        ahead_s: How far the wall clock may be ahead. What ends by it is kept so much longer.
-        lines: The license lines behind a pool. A pool without any covers all versions forever.
-        with_unused_lines: The features with a license line that is not served.
+        triad: The ``port@host`` of each server, in role order.
+        features: The seat count of each pool.
+        heartbeat_s: Used only in the digest. A triad sets it to the TTL of its etcd lease.
+        wall_epoch_s: The wall clock's offset: Unix time minus monotonic time.
+        clock_ahead_s: How far ahead the wall clock may be. Expiry is delayed by this much.
+        lines: Each pool's license lines. A pool without lines covers all versions forever.
+        features_with_unused_lines: The features that have an ignored license line.
         options: The options file (G7).
     """
 
@@ -42,23 +42,23 @@ class NodeConfig:
 
     @property
     def safe_epoch_s(self) -> float:
-        """The ``wall_epoch_s`` by which seats may be taken from their holders.
+        """A conservative ``wall_epoch_s``, for deciding when held seats expire.
 
-        It leaves out a jump of the clock that is in doubt, which would end loans too early.
+        It excludes an unconfirmed clock jump, which would expire borrowed seats too early.
         """
         return self.wall_epoch_s - self.clock_ahead_s
 
     @property
     def borrowing_disabled_reason(self) -> str:
-        """Why this server lends no seats, whatever the license says; empty if it does lend."""
+        """Why borrowing is disabled regardless of the license, or empty if it is not."""
         return ""
 
     @property
     def compared_settings(self) -> tuple[object, ...]:
-        """What the servers of a triad must have in common, apart from licenses and options.
+        """The settings that are hashed to check that all servers are configured alike.
 
-        The two fixed texts are part of the digest of each release. Without them, the servers would
-        warn of differing files during an upgrade.
+        The two constant strings keep the hash compatible with older releases. Without them, servers
+        would report a mismatch during a rolling upgrade.
         """
         return (
             self.triad,

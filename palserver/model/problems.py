@@ -1,4 +1,4 @@
-"""The refusals of the protocol, which it calls problems (RFC 9457), and its form of a time."""
+"""The protocol's error responses (RFC 9457 problem details) and timestamp format."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from palserver.model.matched_text import NO_MASTER_TITLE, NO_QUORUM_TITLE
 
 @fast_dataclass
 class ApiResponse:
-    """The status and the body of any reply, still without the members that every reply has."""
+    """A response's status and JSON body, before the common fields are added."""
 
     status: int
     body: Mapping[str, object] = field(default_factory=dict)
@@ -21,13 +21,14 @@ class ApiResponse:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProblemType:
-    """One kind of refusal: its HTTP status, its FLEXnet error number, and its title."""
+    """An error type with its HTTP status, FLEXnet error code and title."""
 
     status: int
     code: int
     title: str
 
 
+# Do not reword the titles: they are the reasons in the DENIED lines of debug.log.
 PROBLEMS: Mapping[str, ProblemType] = {
     name: ProblemType(status=status, code=code, title=title)
     for name, status, code, title in (
@@ -59,30 +60,30 @@ PROBLEMS: Mapping[str, ProblemType] = {
 }
 
 
-def problem_response(name: str, detail: str = "", **members: object) -> ApiResponse:
-    """Return the reply for a key of ``PROBLEMS``, with a sentence about this occurrence.
+def problem_response(name: str, detail: str = "", **extra_fields: object) -> ApiResponse:
+    """Build an RFC 9457 error response for the named entry in ``PROBLEMS``.
 
-    ``members`` are what helps the client: ``master``, ``retry_after_s``, ``in_use`` and so on.
+    ``extra_fields``, such as ``master`` or ``retry_after_s``, are added to the body.
     """
-    row = PROBLEMS[name]
+    problem = PROBLEMS[name]
     body: dict[str, object] = {
         "type": f"urn:palclient:problem:{name}",
-        "title": row.title,
-        "status": row.status,
-        "code": row.code,
+        "title": problem.title,
+        "status": problem.status,
+        "code": problem.code,
     }
     if detail:
         body["detail"] = detail
-    return ApiResponse(status=row.status, body=body | members)
+    return ApiResponse(status=problem.status, body=body | extra_fields)
 
 
 def format_utc(wall_s: float) -> str:
-    """Format seconds since 1970 as RFC 3339 in UTC, to the millisecond."""
+    """Format a Unix time as RFC 3339 in UTC, with millisecond precision."""
     second, rest_us = divmod(round(wall_s * 1e6), 1_000_000)
     return f"{format_utc_seconds(second)}.{rest_us // 1000:03}Z"
 
 
 @lru_cache(maxsize=100)
 def format_utc_seconds(epoch_s: int) -> str:
-    """Format whole seconds since 1970 as date and time in UTC, without the zone."""
+    """Format a whole Unix time as a UTC date and time, without a zone suffix."""
     return datetime.fromtimestamp(epoch_s, tz=UTC).strftime("%Y-%m-%dT%H:%M:%S")

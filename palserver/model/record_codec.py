@@ -1,6 +1,6 @@
-"""Write the records of the seat table as JSON, and read them back.
+"""Serialize seat table records as JSON.
 
-This is a stored format: ``seats.db`` and etcd have it, so every later release must read it.
+This format is stored in ``seats.db`` and etcd, so all future releases must be able to read it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from palserver.model.seats import (
     new_grant,
 )
 
-_DEAD_TYPES = (str, int, int)
+_TOMBSTONE_TYPES = (str, int, int)
 _FREE_TYPES = (str, int, int, int, int)
 _HELD_TYPES = (*_FREE_TYPES, str, str, int, str, float, float, str)
 _BORROWED_TYPES = (*_HELD_TYPES, float)
@@ -26,81 +26,95 @@ _SEAT_TYPES = {_FREE_TYPES, _HELD_TYPES, _BORROWED_TYPES}
 
 
 def record_to_json(record: Record) -> list[object]:
-    """Return the record as a JSON array; `record_from_json` reads it back.
+    """Serialize a seat record or tombstone for storage. The inverse of `record_from_json`.
 
-    A table of 100,000 seats is read at a start. Arrays take half as long as objects.
+    Arrays parse twice as fast as objects, which matters when loading 100,000 seats at startup.
     """
     term, op = record.version
     if isinstance(record, CheckoutTombstone):
         return [record.id, term, op]
-    seat: list[object] = [record.feature, record.index, term, op, record.seq]
+    fields: list[object] = [record.feature, record.index, term, op, record.seq]
     grant = record.grant
     if grant is not None:
-        seat += (grant.id, grant.version, grant.count, grant.holder_json)
-        seat += (float(grant.ttl_s), float(grant.granted_at), grant.nonce)
+        fields += (grant.id, grant.version, grant.count, grant.holder_json)
+        fields += (float(grant.ttl_s), float(grant.granted_at), grant.nonce)
         if grant.borrowed_until:
-            seat.append(float(grant.borrowed_until))
-    return seat
+            fields.append(float(grant.borrowed_until))
+    return fields
 
 
 def record_from_json(value: object) -> Record:
-    """Read what `record_to_json` wrote.
+    """Deserialize a stored array into a tombstone or seat record, depending on its item types.
 
-    Raises:
-        ValueError: It is something else.
+    A tombstone is ``[id, term, op]``, and a seat is ``[feature, index, term, op, seq, ...]``.
+    Raises ValueError for anything else.
     """
     if isinstance(value, list):
         types = tuple(map(type, value))
-        if types == _DEAD_TYPES and 0 <= value[1] | value[2] <= MAX_JSON_INTEGER:
+        # A bitwise OR range-checks all the integers in a single comparison.
+        if types == _TOMBSTONE_TYPES and 0 <= value[1] | value[2] <= MAX_JSON_INTEGER:
             return CheckoutTombstone(id=value[0], version=RecordVersion(value[1], value[2]))
         is_seat = types in _SEAT_TYPES
         if is_seat and 0 <= value[1] | value[2] | value[3] | value[4] <= MAX_JSON_INTEGER:
-            return _seat(*value)
-    raise ValueError(f"Not a record of the seat table: {value!r:.200}")
+            return _decode_seat(*value)
+    raise ValueError(f"Invalid seat table record: {value!r:.200}")
 
 
 def records_to_json(records: Iterable[Record]) -> list[object]:
-    """Return the records as a JSON array; `records_from_json` reads it back.
+    """Serialize records compactly. The inverse of `records_from_json`.
 
-    A seat that equals the one before it but for its index is written as this index. So the holder
-    of a thousand seats is written once.
+    A seat that differs from the previous one only in its index is written as just that index, so a
+    checkout of a thousand seats stores its holder once.
     """
     values: list[object] = []
-    last = None
+    previous = None
     for record in records:
         if isinstance(record, CheckoutTombstone):
             values.append(record_to_json(record))
-            last = None
+            previous = None
         else:
-            shared = record.seq, record.version, record.feature, record.grant
-            values.append(record.index if shared == last else record_to_json(record))
-            last = shared
+            fields = record.seq, record.version, record.feature, record.grant
+            values.append(record.index if fields == previous else record_to_json(record))
+            previous = fields
     return values
 
 
 def records_from_json(values: Iterable[object]) -> tuple[Record, ...]:
-    """Read what `records_to_json` wrote. Raises ValueError if it is something else."""
+    """Deserialize the output of `records_to_json`. Raises ValueError if it is malformed.
+
+    A bare integer stands for a copy of the previous seat with that index.
+    """
     records: list[Record] = []
-    last: Record | None = None
+    previous: Record | None = None
     for value in values:
-        if type(value) is int and isinstance(last, SeatRecord) and 0 <= value <= MAX_JSON_INTEGER:
-            last = SeatRecord(
-                feature=last.feature,
+        if (
+            type(value) is int
+            and isinstance(previous, SeatRecord)
+            and 0 <= value <= MAX_JSON_INTEGER
+        ):
+            previous = SeatRecord(
+                feature=previous.feature,
                 index=value,
-                version=last.version,
-                seq=last.seq,
-                grant=last.grant,
+                version=previous.version,
+                seq=previous.seq,
+                grant=previous.grant,
             )
         else:
-            last = record_from_json(value)
-        records.append(last)
+            previous = record_from_json(value)
+        records.append(previous)
     return tuple(records)
 
 
-def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any) -> SeatRecord:
+def _decode_seat(
+    feature: str, index: int, term: int, op: int, seq: int, *grant_fields: Any
+) -> SeatRecord:
+    """Build a seat record from the items of its stored array.
+
+    A free seat has no ``grant_fields``. A borrowed seat has one extra: its expiry time.
+    """
     grant = None
-    if granted:
-        checkout_id, version, count, holder_json, ttl_s, granted_at, nonce, *until = granted
+    if grant_fields:
+        checkout_id, version, count, holder_json, ttl_s, granted_at, nonce, *extra = grant_fields
         grant = new_grant(
             checkout_id,
             version=version,
@@ -109,7 +123,7 @@ def _seat(feature: str, index: int, term: int, op: int, seq: int, *granted: Any)
             ttl_s=ttl_s,
             granted_at=granted_at,
             nonce=nonce,
-            borrowed_until=until[0] if until else 0.0,
+            borrowed_until=extra[0] if extra else 0.0,
         )
     return SeatRecord(
         feature=interned(feature),

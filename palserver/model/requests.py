@@ -1,4 +1,7 @@
-"""The requests of clients, as ``wire.codec`` has decoded and checked them."""
+"""Client requests, as decoded and validated by ``wire.codec``.
+
+The fake server exposes these classes to custom faults, so their names and fields are public.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +10,23 @@ from collections.abc import Mapping
 from palserver.model.fast_dataclass import fast_dataclass
 
 ADDRESS_KEY = "_address"
-"""The member under which the server adds the client's IP address to a holder."""
+"""The key under which the server adds the client's IP address to a holder."""
 
 
 @fast_dataclass
 class Checkout:
-    """A request for seats: ``PUT /v1/checkouts/{id}``, or ``PUT /v1/borrows/{id}`` for a loan.
+    """A request for seats: ``PUT /v1/checkouts/{id}``, or ``PUT /v1/borrows/{id}`` to borrow them.
 
     Attributes:
-        holder: The user, the host and the other members that the client sent.
-        queue: Whether it waits in the queue of a full pool.
-        ttl_s: The ttl that the client asks for; None leaves that to the server.
-        reclaim: What the client knows of a lease that it has lost. No rule uses it.
-        for_s: How long the seats are to be borrowed, in seconds; 0 for a lease.
-        address: The client's IP address, which the server adds.
-        may_share: If false, it takes seats of its own in spite of DUP_GROUP.
-        replaces: The id of a checkout whose seats this one takes over. A loan can replace a lease
-            or a loan, and a lease can replace a loan.
+        holder: The user, host and other identifying fields that the client sent.
+        queue: Whether to wait in the queue if the pool is full.
+        ttl_s: The requested TTL, or None for the server's default.
+        reclaim: Details of a lease that the client lost. No rule uses them.
+        for_s: The borrow period in seconds, or 0 for an ordinary lease.
+        address: The client's IP address, added by the server.
+        may_share: If false, the checkout gets its own seats regardless of DUP_GROUP.
+        replaces: The ID of a checkout whose seats this one takes over. At least one of the two must
+            be for borrowed seats.
     """
 
     id: str
@@ -42,24 +45,24 @@ class Checkout:
 
     @property
     def client(self) -> Mapping[str, object]:
-        """The holder with its address, as the rules of an options file see it."""
+        """The holder and its address, for matching against options file rules."""
         return {**self.holder, ADDRESS_KEY: self.address} if self.address else self.holder
 
 
 @fast_dataclass
 class Renew:
-    """A request to keep leases for another ttl: ``POST /v1/renewals``."""
+    """A request to extend leases by one TTL: ``POST /v1/renewals``."""
 
     ids: tuple[str, ...]
 
 
 @fast_dataclass
 class Return:
-    """A request to end checkouts: ``POST /v1/returns``.
+    """A check-in request: ``POST /v1/returns``.
 
     Attributes:
-        single: It came as ``DELETE /v1/checkouts/{id}``, whose reply has another form.
-        idle: The ids that the client returns because of TIMEOUT.
+        single: Whether it was ``DELETE /v1/checkouts/{id}``, which has a different response format.
+        idle: The IDs that are being checked in because of the idle TIMEOUT.
     """
 
     ids: tuple[str, ...]
@@ -69,7 +72,7 @@ class Return:
 
 @fast_dataclass
 class Status:
-    """A request for the state of a server: ``GET /v1/status``. Each server always answers it."""
+    """A status request: ``GET /v1/status``. Every server responds, whatever its state."""
 
 
 @fast_dataclass
@@ -77,8 +80,8 @@ class Usage:
     """A request for the usage report: ``GET /v1/usage``.
 
     Attributes:
-        after: Where the page begins; None if the client does not paginate.
-        shows_ids: False for clients, since whoever knows the id of a checkout can return it.
+        after: The pagination cursor, or None if the client does not paginate.
+        shows_ids: False for clients, because anyone who knows a checkout's ID can check it in.
     """
 
     after: int | None = None
@@ -90,13 +93,12 @@ Request = Checkout | Renew | Return | Status | Usage
 
 @fast_dataclass
 class ClientCall:
-    """A client's request, and how long it may wait for a master.
+    """A client request with its long-poll parameters.
 
     Attributes:
-        token: The server's name for it while it waits for its answer.
-        park_s: ``Prefer: wait``: it may wait this many seconds until there is a master in a term
-            above ``after_term``. 0: answer at once.
-        after_term: ``After-Term``.
+        token: Identifies the request within the server while it is pending.
+        park_s: How long to wait for a master (``Prefer: wait``), or 0 to respond immediately.
+        after_term: Wait for a master whose term is greater than this (``After-Term``).
     """
 
     token: int = 0

@@ -6,13 +6,13 @@ from enum import Enum
 
 
 class Role(Enum):
-    """The place of a server in its triad. The tertiary never becomes master (T2)."""
+    """A server's fixed position in its triad. The tertiary never becomes master (T2)."""
 
     PRIMARY = "primary"
     SECONDARY = "secondary"
     TERTIARY = "tertiary"
 
-    # Members are singletons. Enum's own hash runs in Python at every dict lookup.
+    # Members are singletons, and Enum's default hash runs Python code on every dict lookup.
     __hash__ = object.__hash__
 
 

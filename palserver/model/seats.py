@@ -1,12 +1,12 @@
-"""The seat table: who holds which seat. Each seat has one record, and its newest version wins.
+"""The seat table, which records who holds each seat. A seat's newest record wins.
 
-The table keeps no counter that a lost or repeated write could falsify. A pool of five seats has
-five numbers, each record names one holder, and applying a record twice changes nothing. A seat has
-no record before its first grant.
+No stored counter can be corrupted by a lost or repeated write. A pool of five seats has five
+indexes, each record names one holder, and applying a record is idempotent. A seat has no record
+until it is first granted.
 
-Returned ids are records too (`CheckoutTombstone`): a request that arrives late must not revive a returned
-checkout. ``licensing`` also keeps places in queues, sharers of seats and removed ids here, in pools
-whose names no feature can have. So they are stored, and survive a failover, like seats.
+A check-in leaves a `CheckoutTombstone`, so that a delayed request cannot revive the checkout.
+``licensing`` also stores queue positions, group members and removed IDs here, in pools whose names
+are not valid feature names. They are therefore persisted, and survive a failover, just like seats.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from palserver.model.occupancy import SeatOccupancyIndex, SeatRequirement
 from palserver.model.timing import NEVER
 
 GROUP_DIGITS = 24
-_GROUP_START = '{"_group":"'
-_GROUP = slice(len(_GROUP_START), len(_GROUP_START) + GROUP_DIGITS)
+_GROUP_PREFIX = '{"_group":"'
+_GROUP_SLICE = slice(len(_GROUP_PREFIX), len(_GROUP_PREFIX) + GROUP_DIGITS)
 
 
 class RecordVersion(NamedTuple):
-    """When a record was written: the master's term, and the operation's number in that term."""
+    """Orders writes by the master's term, then by the operation number within that term."""
 
     term: int
     op: int
@@ -37,15 +37,15 @@ class RecordVersion(NamedTuple):
 
 @fast_dataclass
 class SeatGrant:
-    """The checkout that holds a seat. All seats of a checkout carry the same grant.
+    """A granted checkout. All of its seats refer to the same grant.
 
     Attributes:
-        version: The version of the feature that was asked for.
-        count: Seats of the checkout.
-        holder_json: Who has the seats. As text it takes a quarter of the memory of an object.
-        ttl_s: Seconds that a renewal lasts.
-        granted_at: Wall clock, in seconds since 1970.
-        borrowed_until: Wall clock; the seat is kept until then without renewals. 0: a lease.
+        version: The requested feature version.
+        count: The number of seats.
+        holder_json: The holder, kept as JSON text, which takes a quarter of the memory of a dict.
+        ttl_s: How long the lease lasts after each renewal.
+        granted_at: The Unix time of the grant.
+        borrowed_until: The Unix time until which no renewal is needed, or 0 if not borrowed.
     """
 
     id: str
@@ -59,19 +59,20 @@ class SeatGrant:
 
     @property
     def holder(self) -> dict[str, Any]:
-        """The members of the holder that the client sent."""
+        """The holder fields that the client sent."""
         return strip_holder_metadata(self.holder_with_metadata)
 
     @property
     def holder_with_metadata(self) -> dict[str, Any]:
-        """The holder with what the server has added, such as the address."""
-        members: dict[str, Any] = from_json(self.holder_json.encode())
-        return members
+        """The holder, including server-added fields such as the IP address."""
+        fields: dict[str, Any] = from_json(self.holder_json.encode())
+        return fields
 
     @property
     def group(self) -> str:
-        """With whom the seats are shared, or empty. Not decoded: a new master asks every seat."""
-        return self.holder_json[_GROUP] if self.holder_json.startswith(_GROUP_START) else ""
+        """The ID of the group that shares these seats, or empty if there is none."""
+        # Avoid parsing the JSON, because a new master reads this for every seat.
+        return self.holder_json[_GROUP_SLICE] if self.holder_json.startswith(_GROUP_PREFIX) else ""
 
     @property
     def requirement(self) -> SeatRequirement:
@@ -80,7 +81,7 @@ class SeatGrant:
 
     @property
     def license_expires_at(self) -> float:
-        """When the license line of the seats ends (wall clock), as far as that was stored."""
+        """The Unix time at which the seats' license expires, or infinity if none was stored."""
         return (
             float(self.holder_with_metadata.get("_ends", NEVER))
             if '"_ends"' in self.holder_json
@@ -89,7 +90,7 @@ class SeatGrant:
 
     @property
     def requested_ttl_s(self) -> float:
-        """The ttl that the client asked for; infinite if it left that to the server."""
+        """The TTL that the client requested, or infinity if it did not specify one."""
         return (
             float(self.holder_with_metadata.get("_ttl", NEVER))
             if '"_ttl"' in self.holder_json
@@ -97,35 +98,36 @@ class SeatGrant:
         )
 
 
-def strip_holder_metadata(client: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a decoded `SeatGrant.client` without the members that the server has added."""
-    return {name: value for name, value in client.items() if not name.startswith("_")}
+def strip_holder_metadata(holder: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a holder without its server-added fields."""
+    return {name: value for name, value in holder.items() if not name.startswith("_")}
 
 
 def encode_holder(
-    client: Mapping[str, object],
+    holder: Mapping[str, object],
     group: str,
     license_expires_at: float,
     requested_ttl_s: float | None = None,
 ) -> str:
-    """Return a `SeatGrant.holder_json`. The server's own members start with ``_``."""
+    """Serialize a seat holder as JSON, adding server metadata under keys that start with ``_``."""
     if group:
-        client = {"_group": group, **client}
+        # The seat-sharing group must come first, so that it can be read without parsing.
+        holder = {"_group": group, **holder}
     if requested_ttl_s is not None:
-        client = {**client, "_ttl": requested_ttl_s}
+        holder = {**holder, "_ttl": requested_ttl_s}
     return to_json(
-        client if license_expires_at == NEVER else {**client, "_ends": license_expires_at}
+        holder if license_expires_at == NEVER else {**holder, "_ends": license_expires_at}
     )
 
 
 @fast_dataclass
 class SeatRecord:
-    """The state of one seat: held under a grant, or free.
+    """The state of one seat, which is either held or free.
 
     Attributes:
-        index: The seat's number in the pool of ``feature``, from 0.
-        seq: Fencing token of the seat's last grant. A freed seat keeps it, so that the numbers
-            never fall after a failover.
+        index: The seat's zero-based position in the feature's pool.
+        seq: The fencing token of the seat's latest grant. A released seat keeps it, so that tokens
+            never decrease after a failover.
         grant: None while the seat is free.
     """
 
@@ -138,7 +140,7 @@ class SeatRecord:
 
 @fast_dataclass
 class CheckoutTombstone:
-    """The record that a checkout id was returned or given up, and may not be granted again."""
+    """Marks a checkout ID as checked in or canceled, so that it cannot be granted again."""
 
     id: str
     version: RecordVersion
@@ -148,17 +150,17 @@ Record = SeatRecord | CheckoutTombstone
 
 
 def require_grant(seat: SeatRecord) -> SeatGrant:
-    """The grant of a seat that is held."""
+    """Return a held seat's grant. Raises ValueError if the seat is free."""
     if seat.grant is None:
         raise ValueError(f"seat {seat.index} of {seat.feature!r} is free")
     return seat.grant
 
 
 def has_borrowed_seat(records: Iterable[Record]) -> bool:
-    """Whether any of these records is a borrowed seat.
+    """Whether any record is for a borrowed seat, and therefore must not be lost.
 
-    Such a record must not be lost. A lease that the servers forget ends within a ttl, but a
-    borrower goes on for days without asking them (B1).
+    A forgotten lease expires within one TTL, but a borrowed seat stays in use offline for days
+    (B1).
     """
     return any(
         isinstance(record, SeatRecord) and record.grant and record.grant.borrowed_until
@@ -177,7 +179,7 @@ def new_grant(
     nonce: str,
     borrowed_until: float = 0.0,
 ) -> SeatGrant:
-    """Return a grant that shares equal members with others, to need less memory."""
+    """Create a seat grant, interning frequently repeated values to save memory."""
     return SeatGrant(
         id=checkout_id,
         version=interned(version),
@@ -185,7 +187,7 @@ def new_grant(
         holder_json=holder_json,
         ttl_s=interned(ttl_s),
         granted_at=granted_at,
-        # One object: the checkouts of palclient have such a nonce.
+        # Our client uses the checkout ID as its nonce, so store that string only once.
         nonce=checkout_id if nonce == checkout_id else nonce,
         borrowed_until=borrowed_until,
     )
@@ -193,28 +195,27 @@ def new_grant(
 
 @lru_cache(maxsize=1_000, typed=True)
 def interned(value: str | float) -> Any:
-    """Return one object for all equal values."""
+    """Return a shared instance of the value, like ``sys.intern``."""
     return value
 
 
 # --- the table ------------------------------------------------------------------------------------
 
 MAX_TOMBSTONES = 10_000
-"""Dead ids that are kept; the oldest go first. They are about 2 MB of JSON in a whole table."""
+"""The oldest are evicted first. This many take about 2 MB as JSON."""
 
 FENCING_TOKENS_PER_TERM = 10**9
-"""How far apart the first fencing tokens (``seq``) of two terms are.
+"""The size of each term's range of fencing tokens (``seq``).
 
-A new master may not know the last token of its predecessor, for example after a restore from a
-backup. It must not give that token again, so it begins a range of its own. A master that grants ten
-thousand times a second needs a day to use one up.
+A new master may not know its predecessor's last token, for example after a restore from backup, so
+it starts a new range to avoid reuse. At 10,000 grants per second, a range lasts a day.
 """
 
 INITIAL_VERSION = RecordVersion(0, 0)
 """The version before any write."""
 
 ANY_SEAT = range(MAX_JSON_INTEGER)
-_UNUSED = SeatOccupancyIndex()
+_EMPTY_POOL = SeatOccupancyIndex()
 
 
 def first_fencing_token(term: int) -> int:
@@ -223,33 +224,37 @@ def first_fencing_token(term: int) -> int:
 
 
 class SeatTable:
-    """The seats that were ever granted and the dead ids, as one server knows them.
+    """One server's in-memory view of all seat records and tombstones.
 
-    Only `apply` changes who holds a seat. ``now`` is elapsed time in seconds, which dates dead ids.
+    Only `apply` changes who holds a seat. ``now`` is monotonic time, used to age tombstones.
 
     Attributes:
-        seq: The number of the last grant.
-        has_groups: Whether a grant ever had a group. If not, a new master need not look for any.
+        seq: The latest fencing token.
+        has_groups: Whether any grant has ever shared seats. If not, a new master can skip a scan.
     """
 
     def __init__(
         self, features: Mapping[str, int], records: Iterable[Record] = (), *, now: float
     ) -> None:
+        """Build the seat table and its lookup indexes from stored records."""
         self._features = features
-        # By feature and index.
+        # Keyed by feature, then by seat index.
         self._seats: dict[str, dict[int, SeatRecord]] = {}
-        # By checkout id: its first seat, and the others of the few that have more.
+        # Keyed by checkout ID. Most checkouts have one seat, and so need no list.
         self._first_seats: dict[str, SeatRecord] = {}
         self._extra_seats: dict[str, list[SeatRecord]] = {}
         self._occupancy: defaultdict[str, SeatOccupancyIndex] = defaultdict(SeatOccupancyIndex)
-        # By time of death. A plain dict finds its first entry more slowly with each removal.
+        # Finished checkouts, oldest first. A plain dict gets slow when popped from the front.
         self._tombstones: OrderedDict[str, tuple[CheckoutTombstone, float]] = OrderedDict()
-        self.seq = 0
-        self.has_groups = False
+        self.seq = 0  # The latest fencing token.
+        self.has_groups = False  # Whether any checkouts have shared seats.
         self.apply(records, now)
 
     def copy_without(self, records: Collection[Record]) -> SeatTable:
-        """A copy that lacks these records: their seats are free, their ids are not dead."""
+        """Return a copy of the table with the given seat records and tombstones removed.
+
+        Those seats are free in the copy, and those checkout IDs can be granted again.
+        """
         copy = SeatTable(self._features, now=0.0)
         copy._seats = {feature: seats.copy() for feature, seats in self._seats.items()}
         copy._first_seats = self._first_seats.copy()
@@ -264,6 +269,7 @@ class SeatTable:
                 del copy._tombstones[record.id]
             else:
                 del copy._seats[record.feature][record.index]
+        # Update the lookup indexes to match.
         copy._reindex_checkouts({seat.grant.id: [] for seat in seats if seat.grant is not None})
         for seat in seats:
             if seat.grant is not None:
@@ -276,74 +282,76 @@ class SeatTable:
         return sum(map(len, self._seats.values())) + len(self._tombstones)
 
     def records(self) -> tuple[Record, ...]:
-        """All records of seats and of dead ids."""
+        """Return all seat records and tombstones."""
         seats = chain.from_iterable([seats.values() for seats in self._seats.values()])
-        return (*seats, *[dead for dead, _ in self._tombstones.values()])
+        return (*seats, *[tombstone for tombstone, _ in self._tombstones.values()])
 
     def current_record(self, record: Record) -> Record | None:
-        """What this table has about the same seat or id."""
+        """Return the table's record for the same seat or checkout ID, if any."""
         if isinstance(record, CheckoutTombstone):
             return self.get_tombstone(record.id)
         return self._seats.get(record.feature, {}).get(record.index)
 
     def held_checkouts(self) -> Iterator[SeatRecord]:
-        """The first seat of every checkout that holds any."""
+        """Iterate over the checkouts that hold seats, each represented by its first seat."""
         return iter(self._first_seats.values())
 
     def count_checkouts(self) -> int:
-        """How many checkouts hold seats."""
+        """Count the checkouts that hold seats."""
         return len(self._first_seats)
 
     def first_seat(self, checkout_id: str) -> SeatRecord | None:
-        """The first seat held under this id."""
+        """Return a checkout's first seat, or None if it holds none."""
         return self._first_seats.get(checkout_id)
 
     def seats_held_by(self, checkout_id: str) -> list[SeatRecord]:
-        """All seats held under this id."""
+        """Return all of a checkout's seats."""
         first = self._first_seats.get(checkout_id)
         return [first, *self._extra_seats.get(checkout_id, ())] if first else []
 
     def get_tombstone(self, checkout_id: str) -> CheckoutTombstone | None:
-        """The record that this id was returned."""
-        found = self._tombstones.get(checkout_id)
-        return found and found[0]
+        """Return the tombstone for a checkout ID, if any."""
+        entry = self._tombstones.get(checkout_id)
+        return entry and entry[0]
 
     def get_seat(self, feature: str, index: int) -> SeatRecord | None:
-        """The record of one seat."""
+        """Return a seat's record, or None if it was never granted."""
         return self._seats.get(feature, {}).get(index)
 
     def free_indexes(self, feature: str, among: range = ANY_SEAT) -> Iterator[int]:
-        """The numbers of the seats that nobody holds, lowest first."""
-        return self._occupancy.get(feature, _UNUSED).free_indexes(among)
+        """Yield the indexes of free seats in ascending order."""
+        return self._occupancy.get(feature, _EMPTY_POOL).free_indexes(among)
 
     def count_free(self, feature: str, among: range) -> int:
-        """How many of these seats nobody holds."""
-        return self._occupancy.get(feature, _UNUSED).count_free(among)
+        """Count the free seats in a range."""
+        return self._occupancy.get(feature, _EMPTY_POOL).count_free(among)
 
     def held_indexes(self, feature: str, start: int = 0) -> Iterator[int]:
-        """The numbers of the held seats from ``start`` on; some may be beyond the pool's size."""
-        return self._occupancy.get(feature, _UNUSED).held_indexes(start)
+        """Yield the indexes of held seats from ``start``. Some may exceed the pool size."""
+        return self._occupancy.get(feature, _EMPTY_POOL).held_indexes(start)
 
     def held_seats(self, feature: str, start: int = 0) -> Iterator[SeatRecord]:
-        """The records of the seats that `taken` names."""
+        """Yield the seat records for `held_indexes`."""
         return map(self._seats.get(feature, {}).__getitem__, self.held_indexes(feature, start))
 
     def seats_in_use(self, feature: str) -> int:
-        """How many seats of a pool are held."""
-        return self._occupancy.get(feature, _UNUSED).count
+        """Count a pool's held seats."""
+        return self._occupancy.get(feature, _EMPTY_POOL).count
 
     def count_by_requirement(self, feature: str) -> Mapping[SeatRequirement, int]:
-        """The held seats of a pool, by the version and the kind of the checkouts that hold them."""
-        return self._occupancy.get(feature, _UNUSED).count_by_requirement
+        """Count a pool's held seats by ``(version, is_borrowed)``."""
+        return self._occupancy.get(feature, _EMPTY_POOL).count_by_requirement
 
     def count_borrowed(self, feature: str) -> int:
-        """How many seats of a pool are borrowed."""
+        """Count a pool's borrowed seats."""
         return sum(
-            seats for (_, is_loan), seats in self.count_by_requirement(feature).items() if is_loan
+            seats
+            for (_, is_borrowed), seats in self.count_by_requirement(feature).items()
+            if is_borrowed
         )
 
     def unlicensed_pools(self) -> tuple[str, ...]:
-        """The pools that the license lacks: former features, queues, sharers and removed ids."""
+        """Return the pools not in the license: dropped features, queues, groups and removed IDs."""
         return tuple([feature for feature in self._seats if feature not in self._features])
 
     # --- planning a write: returns the records to apply and changes nothing -----------------------
@@ -351,7 +359,10 @@ class SeatTable:
     def plan_grant(
         self, grant: SeatGrant, feature: str, version: RecordVersion, indexes: Iterable[int]
     ) -> tuple[SeatRecord, ...]:
-        """Return the records that give these seats to a grant, with the next fencing token."""
+        """Build the records that assign seats to a grant, without applying them.
+
+        They all carry the next fencing token, ``seq``.
+        """
         seq = self.seq + 1
         return tuple(
             [
@@ -363,7 +374,10 @@ class SeatTable:
     def plan_release(
         self, checkout_id: str, version: RecordVersion, grant: SeatGrant | None = None
     ) -> tuple[SeatRecord, ...]:
-        """Return the records that free all seats of an id, or pass them to another ``grant``."""
+        """Build the records that release a checkout's seats, without applying them.
+
+        If ``grant`` is given, the seats are transferred to it instead.
+        """
         return tuple(
             [
                 SeatRecord(
@@ -380,23 +394,23 @@ class SeatTable:
     # --- writing ----------------------------------------------------------------------------------
 
     def apply(self, records: Iterable[Record], now: float) -> None:
-        """Apply each record that is newer than the stored one."""
-        # The checkouts whose seats must be collected again, and what they gained.
-        touched: dict[str, list[SeatRecord]] = {}
+        """Merge records into the table and update its indexes. The newest version wins."""
+        # Maps each affected checkout ID to its newly assigned seats.
+        to_reindex: dict[str, list[SeatRecord]] = {}
         for record in records:
             if isinstance(record, CheckoutTombstone):
                 self._add_tombstone(record, now)
                 continue
             seats = self._seats.setdefault(record.feature, {})
-            known = seats.get(record.index)
+            current = seats.get(record.index)
             grant = record.grant
-            # An old record that comes late must not give a seat back to its former holder.
-            if known is not None and record.version <= known.version:
+            # A stale record must not restore the seat's previous holder.
+            if current is not None and record.version <= current.version:
                 continue
-            before = known.grant if known else None
-            if before is not None:
-                touched.setdefault(before.id, [])
-                self._occupancy[record.feature].remove(record.index, before.requirement)
+            old_grant = current.grant if current else None
+            if old_grant is not None:
+                to_reindex.setdefault(old_grant.id, [])
+                self._occupancy[record.feature].remove(record.index, old_grant.requirement)
             seats[record.index] = record
             self.seq = max(self.seq, record.seq)
             if grant is None:
@@ -404,30 +418,33 @@ class SeatTable:
             self._occupancy[record.feature].add(record.index, grant.requirement)
             self.has_groups = self.has_groups or bool(grant.group)
             if grant.count == 1 and grant.id not in self._first_seats:
-                self._first_seats[grant.id] = record
+                self._first_seats[grant.id] = record  # Fast path for a new single-seat checkout.
             else:
-                touched.setdefault(grant.id, []).append(record)
-        self._reindex_checkouts(touched)
+                to_reindex.setdefault(grant.id, []).append(record)
+        self._reindex_checkouts(to_reindex)
 
     def set_features(self, features: Mapping[str, int]) -> None:
-        """Continue with the pools of another license. All records stay."""
+        """Update the licensed features, keeping all records."""
         self._features = features
 
     def advance_fencing_token(self, seq: int) -> None:
-        """Give the next grants numbers above ``seq``."""
+        """Ensure that future fencing tokens are greater than ``seq``."""
         self.seq = max(self.seq, seq)
 
     def prune_tombstones(self, *, before: float) -> None:
-        """Drop the ids that died before this moment."""
+        """Remove the tombstones that were added before the given monotonic time."""
         while self._tombstones and next(iter(self._tombstones.values()))[1] < before:
             self._tombstones.popitem(last=False)
 
-    def _reindex_checkouts(self, gained: Mapping[str, list[SeatRecord]]) -> None:
-        """Correct which seats these checkouts hold. ``gained`` may contain older records."""
-        for checkout_id, more in gained.items():
+    def _reindex_checkouts(self, added_seats: Mapping[str, list[SeatRecord]]) -> None:
+        """Rebuild the checkout-to-seats index for checkouts whose seats have changed.
+
+        ``added_seats`` maps each checkout ID to its new records. Superseded records are dropped.
+        """
+        for checkout_id, added in added_seats.items():
             held = [
                 seat
-                for seat in self.seats_held_by(checkout_id) + more
+                for seat in self.seats_held_by(checkout_id) + added
                 if self.current_record(seat) is seat
             ]
             self._extra_seats.pop(checkout_id, None)
@@ -439,9 +456,9 @@ class SeatTable:
                 self._extra_seats[checkout_id] = held[1:]
 
     def _add_tombstone(self, record: CheckoutTombstone, now: float) -> None:
-        known = self._tombstones.get(record.id)
-        if known is not None and known[0].version >= record.version:
-            # A repeated record keeps its date. Otherwise it would be kept for another minute.
+        existing = self._tombstones.get(record.id)
+        if existing is not None and existing[0].version >= record.version:
+            # Keep the original timestamp, so that duplicates do not extend the lifetime.
             return
         self._tombstones.pop(record.id, None)
         self._tombstones[record.id] = record, now

@@ -1,4 +1,4 @@
-"""How long a failover, a lease and the pause between polls last. All times are in seconds."""
+"""Failover time, lease TTLs and polling intervals. All times are in seconds."""
 
 from __future__ import annotations
 
@@ -9,71 +9,68 @@ LONG_AGO = -math.inf
 HOUR_S = 3600.0
 
 DEFAULT_HEARTBEAT_INTERVAL_S = 20.0
-"""HEARTBEAT_INTERVAL of a license file that does not set it (T10)."""
+"""The default for the license file's HEARTBEAT_INTERVAL (T10)."""
 
 CLOCK_DRIFT_MARGIN = 0.02
-"""How far two clocks may drift apart. A client counts 2 % short; a seat is freed 2 % late."""
+"""The allowance for clock drift: clients expire a lease 2% early, and the server 2% late."""
 
 MIN_TOMBSTONE_LIFETIME_S = 60.0
-"""A returned id stays dead for one ttl, and at least this long: no request travels for a minute."""
+"""Tombstones last one TTL, but at least this long, to outlive any request still in flight."""
 
 MAX_QUEUE_POLL_INTERVAL_S = 5.0
-"""The longest time between two polls of a queued checkout."""
+"""The maximum polling interval for a queued checkout."""
 
 MASTER_LEASE_FRACTION = 0.95
-"""For which share of the failover time a master serves after its mastership was confirmed.
+"""The fraction of the failover time for which a master may serve after each confirmation.
 
-Its successor waits for the whole failover time, by another clock. If one clock is 2 % fast and the
-other 2 % slow, 0.98 / 1.02 = 0.96 of that time is left. With a larger share both could serve at
-once.
+Its successor waits the full failover time, but on a different clock. If one clock is 2% fast and
+the other 2% slow, only 0.98 / 1.02 = 0.96 of that time is safe. Any more could cause split-brain.
 """
 
 MIN_REMAINING_TTL_FRACTION = 0.646
-"""What is left of a lease's ttl, at least, when its renewal fails because the master is gone."""
+"""The minimum fraction of a lease's TTL that remains when a renewal finds the master down."""
 
 
 def failover_s(heartbeat_s: float, interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S) -> float:
-    """Return the failover time E: how long a server must be silent to count as lost (T10).
+    """Return how long a server must be unresponsive before it is considered down (E in T10).
 
     Args:
-        heartbeat_s: Real seconds between two heartbeats.
-        interval_s: The license file's interval, which ``heartbeat_s`` stands for.
+        heartbeat_s: The actual time between heartbeats.
+        interval_s: The nominal interval in the license file, which is scaled to ``heartbeat_s``.
     """
     return (3 * interval_s + (interval_s - 1)) * heartbeat_s / interval_s
 
 
 def min_ttl_for_failover_s(failover_s: float) -> float:
-    """The shortest lease that outlives a failover of ``failover_s`` seconds.
+    """Return the shortest TTL with which a client's lease survives a failover.
 
-    A lease must satisfy 0.646 * ttl >= failover + attempt + 2 * probe + spread with attempt =
-    min(5, ttl/12), probe = min(0.5, ttl/24) and spread = min(1, ttl/12). The difference of both
-    sides grows with the ttl in three straight pieces, each steeper than the one before, so the
-    smallest solution is the smallest of the three.
+    The time left on the lease must cover the failover plus the client's overhead: one request,
+    min(5, ttl/12); two probes, min(0.5, ttl/24) each; and jitter, min(1, ttl/12). The overhead is
+    the minimum of three linear functions of the TTL, so solve for each and take the smallest.
     """
     return min(
-        failover_s / (MIN_REMAINING_TTL_FRACTION - 3 / 12),
-        (failover_s + 2) / (MIN_REMAINING_TTL_FRACTION - 1 / 12),
-        (failover_s + 7) / MIN_REMAINING_TTL_FRACTION,
+        failover_s / (MIN_REMAINING_TTL_FRACTION - 3 / 12),  # overhead = 3 * ttl/12
+        (failover_s + 2) / (MIN_REMAINING_TTL_FRACTION - 1 / 12),  # overhead = 2 + ttl/12
+        (failover_s + 7) / MIN_REMAINING_TTL_FRACTION,  # overhead = 7
     )
 
 
-def clamp_ttl_s(asked_s: float, *, ttl_s: float, failover_s: float) -> float:
-    """The ttl to grant: the requested one, at least what outlives a failover, at most ``ttl_s``.
+def clamp_ttl_s(requested_s: float, *, ttl_s: float, failover_s: float) -> float:
+    """Raise a requested TTL enough to survive a failover, then cap it at the server's ``ttl_s``.
 
-    A client cannot get more than the server's ttl, which bounds how long a seat stays in use after
-    the server has freed or forgotten it.
+    The cap limits how long a client can keep using a seat that the server has released or lost.
     """
-    return min(max(asked_s, min_ttl_for_failover_s(failover_s)), ttl_s)
+    return min(max(requested_s, min_ttl_for_failover_s(failover_s)), ttl_s)
 
 
 def with_drift_margin_s(ttl_s: float) -> float:
-    """How long a seat stays taken after a renewal, by the master's clock.
+    """Return how long the master reserves a seat after a renewal.
 
-    That is longer than the ttl, or a client with a slow clock would still use a seat that is free.
+    This exceeds the TTL, so that a client with a slow clock never uses a seat that was released.
     """
     return ttl_s * (1 + CLOCK_DRIFT_MARGIN)
 
 
 def queue_poll_interval_s(ttl_s: float) -> float:
-    """When a queued checkout should ask again."""
+    """Return how often a queued checkout should poll."""
     return min(MAX_QUEUE_POLL_INTERVAL_S, ttl_s / 12)

@@ -1,29 +1,23 @@
 """The running server, which processes requests in order, commits in batches, then responds.
 
-    request -> Node -> Master -> LicenseService decides, on the table in memory
-                |        |-----> Store.write stores all decisions of a batch
-                |        '-----> the answers leave, if this server is still master
-                '-> on a server that is not master: wait for one, or name it
+    request -> ServerNode -> MasterRequestProcessor
+                   |            1. LicenseService decides, using the in-memory seat table
+                   |            2. SeatStore.write commits a batch of decisions
+                   |            3. responses are sent, if this server is still master
+                   '-> if not master: redirect the client, or wait for an election
 
-The same code runs on a single server and in a triad; only the `Store` differs. A *term* is a period
-in which the store lets this server be master. `palserver.triad` explains why two servers never both
-grant a seat.
+Standalone servers and triads run the same code; only the `SeatStore` differs. A *term* is one
+uninterrupted period as master. `palserver.triad` explains why no seat is ever granted twice.
 
-Where to change what:
+    node.py               state that outlives a term: status, alerts and periodic tasks
+    master.py             one term: when decisions are committed and responses are sent
+    configuration.py      derive the runtime configuration from the settings and files
+    admin_commands.py     admin commands, such as reread and remove
+    audit.py              record those commands in the event log
+    adaptive_ttl.py       extend the TTL when there are many TLS clients
+    plaintext_clients.py  the ``--allow-plain`` warning
+    monitors/             warnings about configuration changes and previous servers
 
-    node              the server through all its terms: status, warnings, periodic work
-    master            one term: when a decision is stored, and when it is answered
-    configuration     from the settings and files to what the license service needs
-    administration    the administrator's commands, such as reread and remove
-    audit             the record of those commands in the list of events
-    disk_watch        warnings about changed files that are not in force yet
-    reread_warnings   warnings about files that a reread has accepted
-    change_warnings   warnings about the files of a start, and about new names
-    former_watch      holding back while the servers of an earlier license still serve
-    folder_traces     which servers those are, also in a state folder of 0.5.0
-    growing_ttl       the longer ttl of a site with many desktops on TLS
-    plain_clients     the warning of ``--allow-plain``
-
-A standing warning is an `Alert`. `Node.alerts` collects them for the status reply, the log and the
-console. Code outside the node puts its own into `Node.notices`.
+An `Alert` is a warning that lasts as long as its cause. `ServerNode.alerts` collects them for the
+status response, the log and the console. Other code adds its own to `ServerNode.alerts_by_source`.
 """

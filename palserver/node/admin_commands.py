@@ -1,4 +1,4 @@
-"""What an administrator can ask of a running server. Results are JSON; refusals are PalError."""
+"""Admin commands for a running server. Each returns a JSON object or raises PalError."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.model.matched_text import UNKNOWN_COMMAND
 from palserver.node.master import NOT_COMMITTED, ResponseFuture
-from palserver.node.monitors.change_warnings import ChangeWarnings
-from palserver.node.monitors.config_files import DiskWatch
-from palserver.node.monitors.previous_servers import FormerWatch
-from palserver.node.monitors.reread_warnings import RereadWarnings
+from palserver.node.monitors.change_warnings import ConfigChangeMonitor
+from palserver.node.monitors.config_files import ConfigFileMonitor
+from palserver.node.monitors.previous_servers import PreviousServerMonitor
+from palserver.node.monitors.reread_warnings import DenialRiskMonitor
 from palserver.node.node import ServerNode
 from palserver.state_dir.directory import check_state_dir_writable
 from palserver.state_dir.password import (
@@ -47,39 +47,41 @@ from palserver.state_dir.password import (
 FILE_POLL_INTERVAL_S = 1.0
 
 REMOVAL_BATCH_SIZE = 100
-"""Checkouts in one decision, which must fit into one transaction of etcd."""
+"""Each batch of removals must fit in one etcd transaction."""
 
 log = logging.getLogger("palserver")
 
 
 class AdminCommandHandler:
-    """Runs the administrator's commands on one server. The caller has checked who asks."""
+    """Runs admin commands on one server. The caller is responsible for authentication."""
 
     def __init__(
         self,
         node: ServerNode,
-        lock: LicenseLock,
-        servers: ServerHistory,
-        read: FileLoader = load_files,
+        license_lock: LicenseLock,
+        server_history: ServerHistory,
+        load: FileLoader = load_files,
     ) -> None:
+        """Set up admin commands for ``node``, and the monitors that warn about config changes."""
         self._node = node
-        self._license_lock = lock
+        self._license_lock = license_lock
         self._port = int(node.name.partition("@")[0])
-        self.file_monitor = DiskWatch(node, read)
-        self.previous_servers = FormerWatch(node, servers)
-        self.change_warnings = ChangeWarnings(node)
-        self._reread_warnings = RereadWarnings(node)
+        self.file_monitor = ConfigFileMonitor(node, load)
+        self.previous_servers = PreviousServerMonitor(node, server_history)
+        self.change_warnings = ConfigChangeMonitor(node)
+        self._denial_risks = DenialRiskMonitor(node)
         self._publish_warnings()
         self._reread_lock = asyncio.Lock()
         self._password_lock = asyncio.Lock()
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Run a command by its name."""
+        """Dispatch an admin command by name and return its JSON result."""
         match command:
             case "reread":
                 flags = {name: bool(arguments.get(name)) for name in ("force", "preview")}
                 return await self.reread(**flags)
             case "served":
+                # Report the active configuration and checkouts, for comparison with new files.
                 key = self._node.settings.server_key
                 held = summarize_checkouts(self._node.held_checkouts())
                 served = {"served": asdict(self.file_monitor.served), "held": held}
@@ -98,231 +100,262 @@ class AdminCommandHandler:
         raise PalError(f"The running server {UNKNOWN_COMMAND} {command}.", advice="Restart it.")
 
     async def sync_peers(self) -> None:
-        """Keep the other servers up to date, until cancelled. A single server has none."""
+        """Keep the peers up to date until canceled. Does nothing on a standalone server."""
 
     async def sync_server_keys(self) -> None:
-        """Let etcd trust the server keys of each new license, until cancelled. Only in a triad."""
+        """Keep etcd's trusted keys in sync with the license until canceled. Triad only."""
 
     async def _compare_server_keys(self, files: LoadedFiles) -> ConfigComparison:  # noqa: ARG002
-        """Say what the server keys of new files change for etcd. A single server has no etcd."""
+        """Report how the server keys in new files would affect etcd. Triad only."""
         return ConfigComparison([], [])
 
-    def _add_election_blocker(self, judged: ChangeImpact, files: LoadedFiles) -> ChangeImpact:  # noqa: ARG002
-        """Add to a judgment of new files why no master would be elected. Only in a triad."""
-        return judged
+    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:  # noqa: ARG002
+        """Add the reason, if any, why new files would prevent an election. Triad only."""
+        return impact
 
     async def _assess_reread(
-        self, plan: RereadPlan, found: ConfigSummary, *, probe_again: bool = False
+        self, plan: RereadPlan, new_config: ConfigSummary, *, probe_again: bool = False
     ) -> ChangeImpact:
-        """Say what a reread by this plan, which has ``found`` these files, would do."""
-        keys, others = await asyncio.gather(
+        """Predict the impact of a configuration reload without applying it.
+
+        This covers current checkouts, server keys, and conflicts with the servers of an earlier
+        license. ``probe_again`` queries those servers instead of using their cached status.
+        """
+        key_diff, previous_servers = await asyncio.gather(
             self._compare_server_keys(plan.after_reread),
-            self.previous_servers.try_files(plan.after_reread, asks_again=probe_again),
+            self.previous_servers.preview(plan.after_reread, probe_again=probe_again),
         )
-        use = ClientUsage(
+        usage = ClientUsage(
             summarize_checkouts(self._node.held_checkouts()),
             recent_triad=self.change_warnings.recent_triad(),
         )
-        judged = assess_change(
-            self.file_monitor.served, found, use, others, self._node.license_time_s()
+        impact = assess_change(
+            self.file_monitor.served,
+            new_config,
+            usage,
+            previous_servers,
+            self._node.license_time_s(),
         )
-        judged = self._add_election_blocker(judged, plan.after_reread)
-        changes = [*judged.changes, *keys.changes, *_list_settings(plan)]
-        return judged._replace(changes=changes, problems=[*judged.problems, *keys.problems])
+        impact = self._add_election_blocker(impact, plan.after_reread)
+        changes = [*impact.changes, *key_diff.changes, *_describe_setting_changes(plan)]
+        return impact._replace(changes=changes, problems=[*impact.problems, *key_diff.problems])
 
     async def _store_password(self, password: PasswordHash) -> Mapping[str, object]:
-        folder = self._node.settings.state_dir
+        state_dir = self._node.settings.state_dir
         async with self._password_lock:
-            if password.serial > read_password_or_default(folder).serial:
-                await asyncio.to_thread(write_password, folder, password)
-                log.info("The password of the console has changed.")
+            if password.serial > read_password_or_default(state_dir).serial:
+                await asyncio.to_thread(write_password, state_dir, password)
+                log.info("The console password was changed.")
         return {"missing": []}
 
     async def reread(self, *, force: bool = False, preview: bool = False) -> Mapping[str, object]:
-        """Read the license, the options, the key and the certificates again.
+        """Reload the license, options, server key and certificates.
 
-        Files that would take seats or lock clients out need ``force``. The result lists the
-        ``changes``, the ``problems`` that refuse the files or were overruled, and ``warnings``.
-        A ``preview`` changes nothing and raises nothing; ``needs_force`` says if that would help.
+        Changes that would revoke seats or lock out clients are rejected unless ``force`` is set.
+        The result lists the ``changes``, ``warnings`` and blocking (or overridden) ``problems``. A
+        ``preview`` neither applies nor raises anything; ``needs_force`` tells if forcing would
+        help.
         """
         node = self._node
         async with self._reread_lock:
             node.debug_log.reopen()
             try:
                 files = await self.file_monitor.read()
-                judged = await self._assess_reread(self.file_monitor.plan, self.file_monitor.found)
-                denied = await self._reread_warnings.find_denied(files)
+                impact = await self._assess_reread(self.file_monitor.plan, self.file_monitor.found)
+                denied = await self._denial_risks.predict_denials(files)
                 if preview:
-                    late = self._reread_warnings.for_result(denied, self.file_monitor.found.signers)
-                    late += await self._check_restart(self.file_monitor.plan)
-                    late += address_family_alerts(files.single_ip_version_rules, node.addresses)
+                    risk_alerts = self._denial_risks.detailed_alerts(
+                        denied, self.file_monitor.found.signers
+                    )
+                    risk_alerts += await self._check_restart(self.file_monitor.plan)
+                    risk_alerts += address_family_alerts(
+                        files.single_ip_version_rules, node.addresses
+                    )
                     alerts = [
-                        *late,
-                        *self.file_monitor.notes,
+                        *risk_alerts,
+                        *self.file_monitor.disk_alerts,
                         *files.alerts_at(node.license_time_s()),
                     ]
                     return build_config_report(
                         files,
-                        judged,
+                        impact,
                         alerts,
                         self.file_monitor.plan.pending_restart,
                         node.license_time_s(),
                     )
-                if judged.problems and not force:
-                    raise ConfigError("\n".join(judged.problems), advice=FORCE_ADVICE)
+                if impact.problems and not force:
+                    raise ConfigError("\n".join(impact.problems), advice=FORCE_ADVICE)
                 self._license_lock.acquire(files.license, files.server)
             except PalError as error:
                 if preview:
-                    nothing = {"changes": [], "summary": [], "warnings": [], "needs_force": False}
-                    return {**nothing, "problems": [str(error)]}
-                kept = "The reread is refused, and the old files stay in force."
-                log.error("%s\n%s", error, kept)  # noqa: TRY400 - not a defect
-                raise ConfigError(error.message, advice=f"{error.advice} {kept}".strip()) from error
+                    empty = {"changes": [], "summary": [], "warnings": [], "needs_force": False}
+                    return {**empty, "problems": [str(error)]}
+                outcome = "The reread was rejected, so the previous configuration remains active."
+                log.error("%s\n%s", error, outcome)  # noqa: TRY400 - no traceback needed
+                raise ConfigError(
+                    error.message, advice=f"{error.advice} {outcome}".strip()
+                ) from error
             log.info("Reread %s", ", ".join(files.license_paths))
-            for change in judged.changes:
+            for change in impact.changes:
                 log.info("Changed: %s", change)
-            for problem in judged.problems:
+            for problem in impact.problems:
                 log.warning("Forced: %s", problem)
-            for warning in judged.warnings if force else ():
+            for warning in impact.warnings if force else ():
                 log.warning("Forced: %s", warning)
-            before = self.file_monitor.served
-            self.file_monitor.adopt(files, is_forced=force)
+            old_config = self.file_monitor.served
+            self.file_monitor.on_applied(files, force=force)
             node.settings = files.settings
             node.configure(files)
-            self._reread_warnings.adopt(files, denied, is_forced=force)
+            self._denial_risks.on_reread(files, denied, force=force)
             # These are reported with the node's alerts, unless this reread dismisses them.
-            standing = {alert.text for alert in node.alerts_by_source.get("former", ())}
-            warnings = [text for text in judged.warnings if text not in standing]
-            judged = judged._replace(
-                warnings=warnings + self.previous_servers.adopt(files, is_forced=force)
+            active_texts = {alert.text for alert in node.alerts_by_source.get("former", ())}
+            warnings = [text for text in impact.warnings if text not in active_texts]
+            impact = impact._replace(
+                warnings=warnings + self.previous_servers.on_reread(files, force=force)
             )
-            self.change_warnings.adopt(before, self.file_monitor.served, is_forced=force)
+            self.change_warnings.on_reread(old_config, self.file_monitor.served, force=force)
             self._publish_warnings()
         if force and not node.suspension_reason:
-            judged = judged._replace(blocked_reason="")
-        late = self._reread_warnings.for_result(denied, {})
-        alerts = [*late, *node.alerts(), *await self._check_restart(self.file_monitor.plan)]
+            impact = impact._replace(blocked_reason="")
+        risk_alerts = self._denial_risks.detailed_alerts(denied, {})
+        alerts = [*risk_alerts, *node.alerts(), *await self._check_restart(self.file_monitor.plan)]
         return build_config_report(
-            files, judged, alerts, self.file_monitor.plan.pending_restart, node.license_time_s()
+            files, impact, alerts, self.file_monitor.plan.pending_restart, node.license_time_s()
         )
 
-    async def check(self, flags: Sequence[str], read: FileLoader) -> Mapping[str, object]:
-        """Judge a reread and the next start, with ``flags`` that outrank this server's own.
+    async def check(self, flags: Sequence[str], load: FileLoader) -> Mapping[str, object]:
+        """Dry-run a reload and a restart, with ``flags`` overriding the current settings.
 
-        The result is that of a preview. Raises PalError for files that cannot be used.
+        Returns a report of the changes and warnings. Raises PalError if the files are unusable.
         """
         wall_s = self._node.license_time_s()
-        plan, found, notes = await self.file_monitor.try_flags(flags, read)
-        judged = await self._assess_reread(plan, found, probe_again=True)
+        plan, new_config, restart_alerts = await self.file_monitor.dry_run(flags, load)
+        impact = await self._assess_reread(plan, new_config, probe_again=True)
         files = plan.after_restart
         settings = plan.after_restart.settings
-        notes += await self._check_restart(plan)
-        notes += [alert for alert in self._node.store.view().alerts if alert.kind == "store"]
+        restart_alerts += await self._check_restart(plan)
+        restart_alerts += [
+            alert for alert in self._node.store.view().alerts if alert.kind == "store"
+        ]
         with reword_errors(settings):
-            notes += await asyncio.to_thread(
+            restart_alerts += await asyncio.to_thread(
                 check_listen_after_restart, files.server, settings.listen, self._port
             )
             addresses = await asyncio.to_thread(
                 resolve_listen_addresses, files.server, settings.listen
             )
-        notes += address_family_alerts(files.single_ip_version_rules, addresses)
-        late = self._reread_warnings.for_result(
-            await self._reread_warnings.find_denied(files), found.signers
+        restart_alerts += address_family_alerts(files.single_ip_version_rules, addresses)
+        risk_alerts = self._denial_risks.detailed_alerts(
+            await self._denial_risks.predict_denials(files), new_config.signers
         )
-        alerts = [*late, *check_access_key_exposure(settings), *files.alerts_at(wall_s), *notes]
-        return build_config_report(files, judged, alerts, plan.pending_restart, wall_s)
+        alerts = [
+            *risk_alerts,
+            *check_access_key_exposure(settings),
+            *files.alerts_at(wall_s),
+            *restart_alerts,
+        ]
+        return build_config_report(files, impact, alerts, plan.pending_restart, wall_s)
 
     async def _check_restart(self, plan: RereadPlan) -> list[Alert]:
-        """Warn of a restart that would lock clients out, or fail for its state folder."""
+        """Warn if a restart would lock out clients or fail on an unwritable state directory."""
         node = self._node
-        restart = plan.after_restart.settings
+        new_settings = plan.after_restart.settings
         alerts = node.plaintext_clients.check_restart(
-            node.settings, restart, is_master=bool(node.master)
+            node.settings, new_settings, is_master=bool(node.master)
         )
         if "state-dir" in plan.pending_restart:
-            alerts += await asyncio.to_thread(check_state_dir_writable, restart.state_dir)
+            alerts += await asyncio.to_thread(check_state_dir_writable, new_settings.state_dir)
         return alerts
 
     async def watch_files(self) -> None:
-        """Keep the warnings about the files on disk current, until cancelled."""
+        """Refresh the configuration warnings periodically until canceled."""
         while True:
             await asyncio.sleep(FILE_POLL_INTERVAL_S)
             await self.refresh_warnings()
 
     async def refresh_warnings(self) -> None:
-        """Look once at the files on disk, and at the holders whom the rules would deny."""
+        """Check for changed files, and for holders whom the rules would now deny."""
         async with self._reread_lock:
             self._node.debug_log.reopen()
             await self.file_monitor.look()
             await self.check_startup_config()
 
     async def check_startup_config(self) -> None:
-        """Warn of the files of this start as a reread would, once the held seats are known."""
+        """Run a reread's checks on the startup configuration, once the held seats are known."""
         self._publish_warnings()
-        await self._reread_warnings.resume()
-        self._reread_warnings.refresh(self.file_monitor.served.signers)
+        await self._denial_risks.recheck_pending()
+        self._denial_risks.refresh(self.file_monitor.served.signers)
 
     def _publish_warnings(self) -> None:
         if self.change_warnings.refresh(self.file_monitor.served):
-            self._reread_warnings.doubt_all()
-        self._reread_warnings.refresh(self.file_monitor.served.signers)
+            self._denial_risks.schedule_full_recheck()
+        self._denial_risks.refresh(self.file_monitor.served.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool
     ) -> Mapping[str, object]:
-        """Free the seats of a user. Returns those ``removed``, and the ``borrowed`` ones left.
+        """Forcibly release a user's seats, committing the removals in batches.
 
-        If there are none, ``similar`` has the user and host of holders who may be meant.
+        The result lists the ``removed`` checkouts and the ``borrowed`` ones that were skipped. If
+        nothing matched, ``similar`` suggests holders with nearly the same name.
         """
         master = self._node.master
-        advice = "`palclient doctor` says why. Then repeat this command."
+        advice = "Run `palclient doctor` to find the cause, then try again."
         if master is None or master.is_read_only:
-            raise PalError("This server cannot change seats at the moment.", advice=advice)
-        found: dict[str, list[object]] = {"removed": [], "borrowed": []}
+            raise PalError("This server cannot release seats right now.", advice=advice)
+        result: dict[str, list[object]] = {"removed": [], "borrowed": []}
         ids = master.service.find_checkout_ids(feature, user, host)
         for start in range(0, len(ids), REMOVAL_BATCH_SIZE):
-            answer: ResponseFuture = asyncio.get_running_loop().create_future()
+            future: ResponseFuture = asyncio.get_running_loop().create_future()
             if master.is_serving:
-                part = ids[start : start + REMOVAL_BATCH_SIZE]
+                batch = ids[start : start + REMOVAL_BATCH_SIZE]
                 now = clock.elapsed_s()
-                master.submit(master.service.remove_checkouts(part, force=force, now=now), answer)
+                master.submit(master.service.remove_checkouts(batch, force=force, now=now), future)
             else:
-                answer.set_result(NOT_COMMITTED)
-            reply = await answer
-            if reply.status != 200:
-                raise PalError("The removal may not have been stored, or in part.", advice=advice)
-            for name, entries in found.items():
-                entries.extend(cast("list[object]", reply.body[name]))
-        if any(found.values()):
-            return found
-        return {**found, "similar": _similar(master.holders(feature), user, host)}
+                future.set_result(NOT_COMMITTED)
+            response = await future
+            if response.status != 200:
+                raise PalError("The removal may not have been fully saved.", advice=advice)
+            for name, entries in result.items():
+                entries.extend(cast("list[object]", response.body[name]))
+        if any(result.values()):
+            return result
+        return {**result, "similar": _find_similar_holders(master.holders(feature), user, host)}
 
     async def history(self) -> Mapping[str, object]:
-        """Bring the history file up to date.
+        """Flush the usage history to disk so that a report can read it.
 
-        Returns the ``rows`` of other servers, and what is ``missing`` from a report, in sentences.
+        The result has the peers' ``rows``, and ``missing`` messages that explain any gaps.
         """
         self._node.update_history()
         await self._node.history.flush()
         is_behind = self._node.history.is_failing
-        missing = ["The latest use is missing: the history cannot be written."] if is_behind else []
+        missing = (
+            ["Recent usage is missing because the history cannot be written."] if is_behind else []
+        )
         return {"rows": [], "missing": missing}
 
 
-def _similar(holders: Iterable[Mapping[str, Any]], user: str, host: str | None) -> list[list[str]]:
-    """Return the user and host of each holder whom the administrator may have meant.
+def _find_similar_holders(
+    holders: Iterable[Mapping[str, Any]], user: str, host: str | None
+) -> list[list[str]]:
+    """Suggest ``[user, host]`` pairs that the administrator may have meant to type.
 
-    Logs show a blank as ``_``, and Windows ignores the case of names.
+    Matching is loose because logs show spaces as ``_`` and Windows names are case-insensitive.
     """
 
-    def is_like(name: str, given: str | None) -> bool:
-        return given is None or escape_as_word(name).casefold() == escape_as_word(given).casefold()
+    def matches(name: str, query: str | None) -> bool:
+        return query is None or escape_as_word(name).casefold() == escape_as_word(query).casefold()
 
-    names = {(each["user"], each.get("host") or "") for each in holders}
-    return sorted([one, on] for one, on in names if is_like(one, user) and is_like(on, host))
+    names = {(holder["user"], holder.get("host") or "") for holder in holders}
+    return sorted(
+        [holder_user, holder_host]
+        for holder_user, holder_host in names
+        if matches(holder_user, user) and matches(holder_host, host)
+    )
 
 
-def _list_settings(plan: RereadPlan) -> list[str]:
+def _describe_setting_changes(plan: RereadPlan) -> list[str]:
     return [f"The setting {key}: {change}." for key, change in plan.live_changes.items()]
 
 
@@ -333,16 +366,19 @@ def build_config_report(
     needs_restart: Mapping[str, str] | None = None,
     wall_s: float | None = None,
 ) -> dict[str, object]:
-    """Return the result of ``reread`` and ``check``. The settings in ``waiting`` need a restart.
+    """Build the JSON result of the ``reread`` and ``check`` commands.
 
-    The seats are counted at the time ``wall_s``, by default now by this machine's clock.
+    ``needs_restart`` has the changed settings that require a restart. Seats are counted as of
+    ``wall_s``, which defaults to the local time.
     """
     pools = files.lines.items()
     wall_s = wall_s or clock.wall_s()
     texts = [alert.text for alert in alerts]
-    # A warning that stands is among the alerts too, with a further sentence.
+    # Skip warnings that an alert already contains.
     texts += [
-        new for new in (impact.blocked_reason, *impact.warnings) if not any(new in e for e in texts)
+        warning
+        for warning in (impact.blocked_reason, *impact.warnings)
+        if not any(warning in text for text in texts)
     ]
     warnings = dict.fromkeys(
         replace_flags_with_ini_keys(text, files.settings) for text in texts if text
@@ -351,8 +387,8 @@ def build_config_report(
         "license": files.license.path,
         "licenses": files.license_paths,
         "options": files.options and files.options.path,
-        "features": {name: count_seats(valid_spans(each, wall_s)) for name, each in pools},
-        "summary": [f"{name}: {describe_seats(each, wall_s)}" for name, each in pools],
+        "features": {name: count_seats(valid_spans(lines, wall_s)) for name, lines in pools},
+        "summary": [f"{name}: {describe_seats(lines, wall_s)}" for name, lines in pools],
         "changes": impact.changes,
         "after_restart": dict(needs_restart or {}),
         "problems": impact.problems,

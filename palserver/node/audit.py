@@ -1,4 +1,4 @@
-"""Record an administrator's commands in the list of events, at the server where they are given."""
+"""Record admin commands in the event log of the server that received them."""
 
 from __future__ import annotations
 
@@ -15,47 +15,53 @@ MAX_DETAIL_LENGTH = 2_000
 
 
 def with_audit_log(execute: CommandHandler, events: EventLog) -> CommandHandler:
-    """Return ``execute`` wrapped, so that each command in `ADMIN_EVENT_KINDS` is recorded with its outcome.
+    """Wrap a command handler so that state-changing admin commands are recorded in the audit log.
 
-    The wrapper takes the further argument ``by``: the ``user``, ``host`` and ``address`` of whoever
-    asks. That is not passed on, since a server of 0.2.0 in the triad would refuse it.
+    The wrapper accepts an extra ``by`` argument with the caller's ``user``, ``host`` and
+    ``address``. It is not forwarded, because a peer running 0.2.0 would reject it.
     """
 
-    async def record(command: str, given: Mapping[str, Any]) -> Mapping[str, object]:
-        arguments = dict(given)
-        by = arguments.pop("by", {})
+    async def execute_and_record(
+        command: str, raw_arguments: Mapping[str, Any]
+    ) -> Mapping[str, object]:
+        """Run a command, and log its success or failure unless it is read-only."""
+        arguments = dict(raw_arguments)
+        actor = arguments.pop("by", {})
         if command not in ADMIN_EVENT_KINDS or arguments.get("preview"):
             return await execute(command, arguments)
-        act = AuditEvent(0, command, _text(arguments.get("feature", "")), **by)
+        event = AuditEvent(0, command, _sanitize(arguments.get("feature", "")), **actor)
         try:
             result = await execute(command, arguments)
         except PalError as error:
-            events.record([act._replace(detail=_text(f"Failed: {error.message}"))])
+            events.record([event._replace(detail=_sanitize(f"Failed: {error.message}"))])
             raise
-        events.record(_outcomes(act, arguments, result))
+        events.record(_build_success_events(event, arguments, result))
         return result
 
-    return record
+    return execute_and_record
 
 
-def _outcomes(
-    act: AuditEvent, arguments: Mapping[str, Any], result: Mapping[str, Any]
+def _build_success_events(
+    event: AuditEvent, arguments: Mapping[str, Any], result: Mapping[str, Any]
 ) -> Iterator[AuditEvent]:
-    """Yield the events for a command that has succeeded; a removal has one for each checkout."""
+    """Yield the audit events for a successful remove, reread or password command.
+
+    A removal produces one event per released checkout.
+    """
     forced = " (forced)" if arguments.get("force") else ""
-    if act.kind == "remove":
-        detail = f"Freed by {format_user_host(act._asdict()) or 'the administrator'}{forced}."
-        for each in result["removed"]:
-            user, host = each["holder"]["user"], each["holder"].get("host", "")
-            yield act._replace(user=user, host=host, seats=each["count"], detail=detail)
-    elif act.kind == "reread":
-        said = [f"The files were read again{forced}.", *result["changes"]]
-        yield act._replace(detail=_text(" ".join(said)))
+    if event.kind == "remove":
+        detail = f"Freed by {format_user_host(event._asdict()) or 'the administrator'}{forced}."
+        for checkout in result["removed"]:
+            user, host = checkout["holder"]["user"], checkout["holder"].get("host", "")
+            yield event._replace(user=user, host=host, seats=checkout["count"], detail=detail)
+    elif event.kind == "reread":
+        sentences = [f"The files were reread{forced}.", *result["changes"]]
+        yield event._replace(detail=_sanitize(" ".join(sentences)))
     else:
         change = "set" if arguments["hash"] else "removed"
-        yield act._replace(detail=f"The password of the console was {change}.")
+        yield event._replace(detail=f"The console password was {change}.")
 
 
-def _text(text: str) -> str:
-    """Return text that SQLite can store. The name of a file can have bytes that are no text."""
+def _sanitize(text: str) -> str:
+    """Make text safe to store in SQLite. File names may contain undecodable bytes."""
     return escape_unprintable(text.replace("\n", " "), limit=MAX_DETAIL_LENGTH)

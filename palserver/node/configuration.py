@@ -1,4 +1,4 @@
-"""Turn a server's settings and files into its `NodeConfig` and its `RequestGuard`."""
+"""Build a server's `NodeConfig` and `RequestGuard` from its settings and files."""
 
 from __future__ import annotations
 
@@ -17,28 +17,31 @@ from palserver.model.node_config import NodeConfig
 from palserver.wire.guard import RequestGuard
 
 
-def with_clock_state(config: NodeConfig, trust: ClockJumpMonitor) -> NodeConfig:
-    """Return the configuration with the present state of the clock."""
-    if majority := trust.find_overruling_clock(trust.local.wall_s):
+def with_clock_state(config: NodeConfig, monitor: ClockJumpMonitor) -> NodeConfig:
+    """Return a copy of the configuration with the current clock offsets."""
+    if majority := monitor.find_overruling_clock(monitor.local.wall_s):
         ahead_s = majority.wall_s - min(majority)
         return replace(config, wall_epoch_s=majority.wall_s, clock_ahead_s=ahead_s)
-    epoch_s = trust.local.wall_s
-    return replace(config, wall_epoch_s=epoch_s, clock_ahead_s=epoch_s - trust.safe_epoch_s)
+    epoch_s = monitor.local.wall_s
+    return replace(config, wall_epoch_s=epoch_s, clock_ahead_s=epoch_s - monitor.safe_epoch_s)
 
 
 def build_node_config(settings: Settings, files: LoadedFiles) -> NodeConfig:
-    """Return what the license service works with. `with_clock_state` adds the state of the clock."""
-    read = files.license
+    """Build the license service's configuration from the settings and loaded files.
+
+    The clock offsets are added separately by `with_clock_state`.
+    """
+    license_file = files.license
     return NodeConfig(
         role=files.role,
         triad=tuple(
             format_server_name((get_server_host(server), server.port or 0))
-            for server in read.servers
+            for server in license_file.servers
         ),
         features=files.features,
         ttl_s=settings.ttl or DEFAULT_TTL_S,
-        primary_is_master=read.primary_is_master,
-        heartbeat_interval_s=read.heartbeat_interval_s,
+        primary_is_master=license_file.primary_is_master,
+        heartbeat_interval_s=license_file.heartbeat_interval_s,
         software=f"palserver/{__version__}",
         lines=files.lines,
         features_with_unused_lines=features_with_ignored_lines(files.license),
@@ -47,7 +50,7 @@ def build_node_config(settings: Settings, files: LoadedFiles) -> NodeConfig:
 
 
 def build_request_guard(settings: Settings, files: LoadedFiles) -> RequestGuard:
-    """Return what checks requests and signs replies."""
+    """Build the guard that authorizes requests and signs responses."""
     hosts = (socket.gethostname(), *settings.alias, *map(get_server_host, files.license.servers))
     names = frozenset(map(normalize_host, hosts))
     return RequestGuard(names=names, signer=files.signer, access_keys=files.access_keys)

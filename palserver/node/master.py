@@ -1,11 +1,11 @@
-"""Serve one term: decide on each request at once, store the decisions in batches, then answer.
+"""Request processing on the master: decide immediately, commit in batches, then respond.
 
-A decision changes the table in memory at once, so the next request already sees the seat as taken.
-But no client hears of a decision before the store has confirmed it. If the server dies or is
-deposed in between, the next master lacks only grants that no client has received.
+A decision updates the in-memory table right away, so the next request sees the seat as taken, but
+the response is withheld until the store confirms the write. If the server crashes or is deposed in
+between, the next master is missing only grants that no client has received.
 
-Each decision that changes seats is an *operation*, and has the next number of the term. A reply
-names in `RequestDecision.needs_op` the operation that must be stored before it may leave.
+Each decision that changes seats is an *operation*, numbered consecutively within the term.
+`RequestDecision.required_write` is the operation that must be committed before responding.
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ from palserver.model.seats import (
 from palserver.store.base import MasterTerm, SeatStore
 
 LICENSE_GRACE_PERIOD_S = 24 * timing.HOUR_S
-"""How long held seats are renewed after their license has ended."""
+"""How long held seats can still be renewed after their license expires."""
 
 MIN_TTL_S = 1.0
-"""The least ttl that a client can ask for: a shorter lease may end while its grant is stored."""
+"""The minimum TTL that a client can request. A shorter lease could expire before its commit."""
 
 BATCH_LOOP_ITERATIONS = 3
-"""How many turns of the event loop lie between an answer and that client's next decision."""
+"""The event loop iterations between a response and the processing of that client's next request."""
 
 NOT_COMMITTED = problem_response(
     "electing",
-    "The request was not stored in time; ask again.",
+    "The request could not be committed in time. Try again.",
     retry_after_s=0.1,
     may_have_acted=True,
 )
 READ_ONLY = problem_response(
     "overloaded",
-    f"The license server {CANNOT_STORE} at the moment; see its log.",
+    f"The license server {CANNOT_STORE} right now. See its log for details.",
     retry_after_s=1.0,
 )
 
@@ -64,15 +64,14 @@ ResponseFuture = asyncio.Future[ApiResponse]
 
 
 class MasterRequestProcessor:
-    """This server during one term: it runs the license service, and stores what that decides.
+    """Runs the license service for one term as master, and commits its decisions.
 
-    The table is ahead of the store by the unwritten records. So if a write fails, the term ends,
-    and the next one begins with a new `MasterRequestProcessor` and the table that the store has. ``publish`` gets
-    each change and event once it is stored.
+    The in-memory table is ahead of the store by the pending records. A failed write therefore ends
+    the term, and the next term starts with a new instance and the table from the store.
 
     Attributes:
-        next_version: The version that the next operation gets. With `count_pending_records`, this is
-            the `WriteLog` that the service needs.
+        next_version: The next operation's version. Together with `count_pending_records`, it
+            implements the service's `WriteLog` protocol.
     """
 
     def __init__(
@@ -80,64 +79,67 @@ class MasterRequestProcessor:
         store: SeatStore,
         term: MasterTerm,
         config: NodeConfig,
-        publish: Callable[[Sequence[Change], Sequence[UsageEvent]], None],
+        on_commit: Callable[[Sequence[Change], Sequence[UsageEvent]], None],
     ) -> None:
+        """Start a term as master. ``on_commit`` receives each batch's changes and events."""
         self.term = term.number
         self.next_version = RecordVersion(term.number, 1)
         self.is_read_only = term.is_read_only
         self._store = store
         self._table = term.table
-        self._publish = publish
+        self._on_commit = on_commit
         self._loop = asyncio.get_running_loop()
-        self._stored_op = 0
-        self._records: list[Record] = []
-        self._changes: list[Change] = []
-        self._events: list[UsageEvent] = []
-        self._waiting: list[tuple[ResponseFuture, RequestDecision]] = []
+        self._committed_op = 0
+        # The next batch to commit, and the responses that are waiting for a commit.
+        self._pending_records: list[Record] = []
+        self._pending_changes: list[Change] = []
+        self._pending_events: list[UsageEvent] = []
+        self._awaiting_commit: list[tuple[ResponseFuture, RequestDecision]] = []
         self._has_work = asyncio.Event()
-        self._is_ending = False
-        self._expiry: asyncio.Handle | None = None
-        self._expiry_at = timing.NEVER
+        self._is_stepping_down = False
+        # A single timer for the next lease that will expire.
+        self._expiry_timer: asyncio.Handle | None = None
+        self._expiry_deadline = timing.NEVER
         self._table.set_features(config.features)
         self._table.advance_fencing_token(first_fencing_token(term.number))
-        self._causes = DenialExplainer(self._table)
-        self.service = self._new_service(config)
+        self._denial_explainer = DenialExplainer(self._table)
+        self.service = self._create_service(config)
 
     @property
     def is_serving(self) -> bool:
-        """Whether requests may be decided now."""
-        return not self._is_ending and self._store.is_master()
+        """Whether this server is still master and accepting requests."""
+        return not self._is_stepping_down and self._store.is_master()
 
     def count_pending_records(self) -> int:
-        """See `WriteLog`."""
-        return len(self._records)
+        """Count the records that are queued for the next batch."""
+        return len(self._pending_records)
 
     def handle_request(
-        self, request: Request, answer: ResponseFuture, *, waited_s: float = 0.0
+        self, request: Request, future: ResponseFuture, *, waited_s: float = 0.0
     ) -> None:
-        """Decide on a request. ``answer`` gets the reply when all that it relies on is stored."""
+        """Process a client request, resolving ``future`` once the writes it relies on commit."""
         if self.is_read_only and self._would_write(request):
-            answer.set_result(READ_ONLY)
+            future.set_result(READ_ONLY)
             return
         if isinstance(request, Checkout) and request.ttl_s and request.ttl_s < MIN_TTL_S:
             request = replace(request, ttl_s=MIN_TTL_S)
         decision = self.service.handle_request(request, waited_s=waited_s, now=clock.elapsed_s())
         if decision.response.status == HTTPStatus.CONFLICT:
-            # A client takes a denial as final, and asks no other server. So the denial waits for
-            # all earlier operations: it must not count seats that may never be stored.
+            # Clients treat a denial as final, so delay it until all earlier writes have committed.
+            # Otherwise it could be based on grants that are later lost.
             decision = replace(decision, required_write=self.next_version.op - 1)
         if decision.usage_events and decision.response.status >= HTTPStatus.BAD_REQUEST:
-            decision = self._causes.add_cause(decision, self.next_version.op)
-        self.submit(decision, answer)
+            decision = self._denial_explainer.add_cause(decision, self.next_version.op)
+        self.submit(decision, future)
 
-    def submit(self, decision: RequestDecision, answer: ResponseFuture) -> None:
-        """Apply a decision that the service has just made, and answer now or after its write."""
+    def submit(self, decision: RequestDecision, future: ResponseFuture) -> None:
+        """Apply a fresh decision, and respond now or after the write that it requires."""
         if not self.is_read_only:
             self._apply(decision.records, decision.usage_events)
-        if self.is_read_only or decision.required_write <= self._stored_op:
-            answer.set_result(decision.response)
+        if self.is_read_only or decision.required_write <= self._committed_op:
+            future.set_result(decision.response)
         else:
-            self._waiting.append((answer, decision))
+            self._awaiting_commit.append((future, decision))
 
     def held_checkouts(self) -> Iterable[SeatRecord]:
         """Return the first seat of each checkout."""
@@ -148,15 +150,15 @@ class MasterRequestProcessor:
         return self._table.count_checkouts()
 
     def is_held(self, checkout_id: str) -> bool:
-        """Whether seats are held under this id."""
+        """Whether this checkout holds any seats."""
         return self._table.first_seat(checkout_id) is not None
 
     def seats_in_use(self, feature: str) -> int:
-        """Count the taken seats of a feature."""
+        """Count a feature's held seats."""
         return self._table.seats_in_use(feature)
 
     def holders(self, feature: str) -> Iterator[dict[str, Any]]:
-        """Yield who holds seats of a feature. Scans the table."""
+        """Yield the holders of a feature. Scans the whole table."""
         return (
             require_grant(seat).holder
             for seat in self._table.held_checkouts()
@@ -164,102 +166,110 @@ class MasterRequestProcessor:
         )
 
     def reconfigure(self, config: NodeConfig) -> None:
-        """Serve another license and other options from now on."""
+        """Apply a new license and options."""
         rules = build_option_rules(config.options, config.lines) if config.options else None
         self.service.reconfigure(config, rules)
         self._schedule_expiry()
 
     def tick(self, config: NodeConfig, extended_ttl_s: float = 0.0) -> None:
-        """Follow the wall clock of ``config`` and the grown ttl, and forget old returned ids."""
-        if abs(config.safe_epoch_s - self._scheduled_by) > CLOCK_JUMP_THRESHOLD_S:
-            # The wall clock has jumped, and borrowed seats end by that clock. A new service
-            # schedules their ends again.
-            self.service = self._new_service(config)
+        """Do periodic maintenance: apply clock and TTL changes, and prune old tombstones."""
+        if abs(config.safe_epoch_s - self._service_clock_offset_s) > CLOCK_JUMP_THRESHOLD_S:
+            # Borrowed seats expire by the wall clock, so recreate the service after a clock jump to
+            # reschedule them.
+            self.service = self._create_service(config)
             self._schedule_expiry()
         self.service.state.config = config
-        # A client must not hear a ttl that cannot be stored: the next term would not wait for it.
+        # Never promise a TTL that cannot be persisted, because the next master would not honor it.
         self.service.state.extended_ttl_s = 0.0 if self.is_read_only else extended_ttl_s
-        if self._expiry is not None and self._expiry_at <= clock.elapsed_s():
-            # The timers of an event loop stand still while the machine sleeps.
-            self._expiry.cancel()
-            self._expire()
-        dead_s = timing.with_drift_margin_s(max(config.ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S))
-        self._table.prune_tombstones(before=clock.elapsed_s() - dead_s)
+        if self._expiry_timer is not None and self._expiry_deadline <= clock.elapsed_s():
+            # The timer is overdue: event loop timers pause while the machine is suspended.
+            self._expiry_timer.cancel()
+            self._expire_leases()
+        retention_s = timing.with_drift_margin_s(max(config.ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S))
+        self._table.prune_tombstones(before=clock.elapsed_s() - retention_s)
 
     def step_down(self) -> None:
-        """Decide nothing more. `run` returns when the decided requests are answered."""
-        self._is_ending = True
+        """Stop accepting requests. `run` returns after the pending responses are sent."""
+        self._is_stepping_down = True
         self._has_work.set()
 
     async def run(self) -> None:
-        """Write batches and send their answers until the term ends. Raises StoreError.
+        """Commit batches and send their responses while this server is master. Raises StoreError.
 
-        A request that still waits then is told to ask again, and that it may have had its effect.
+        Requests still pending at exit get a retryable error that says they may have taken effect.
         """
         self._schedule_expiry()
         try:
-            while self._store.is_master() and (self._records or not self._is_ending):
+            while self._store.is_master() and (self._pending_records or not self._is_stepping_down):
                 await self._has_work.wait()
-                await self._gather()
+                await self._fill_batch()
                 self._has_work.clear()
-                await self._write_batch()
+                await self._commit_batch()
         finally:
-            self._is_ending = True
-            if self._expiry is not None:
-                self._expiry.cancel()
-            for answer, _ in self._waiting:
-                if not answer.done():
-                    answer.set_result(NOT_COMMITTED)
+            self._is_stepping_down = True
+            if self._expiry_timer is not None:
+                self._expiry_timer.cancel()
+            for future, _ in self._awaiting_commit:
+                if not future.done():
+                    future.set_result(NOT_COMMITTED)
 
-    async def _gather(self) -> None:
+    async def _fill_batch(self) -> None:
         """Under load, let the requests that have already arrived join the batch."""
-        if len(self._waiting) > 1:
+        if len(self._awaiting_commit) > 1:
             for _ in range(BATCH_LOOP_ITERATIONS):
                 await asyncio.sleep(0)
 
-    async def _write_batch(self) -> None:
-        """Store what was decided since the last batch, and send the replies that waited."""
-        records, changes, events = self._records, self._changes, self._events
-        self._records, self._changes, self._events = [], [], []
+    async def _commit_batch(self) -> None:
+        """Write the pending records to the store, then send the responses that depended on them."""
+        records, changes, events = (
+            self._pending_records,
+            self._pending_changes,
+            self._pending_events,
+        )
+        self._pending_records, self._pending_changes, self._pending_events = [], [], []
         last_op = self.next_version.op - 1
         if records:
             await self._store.write(records)
-        self._publish(changes, events)
-        # The write may have taken so long that another server is master by now. A reply from here
-        # could promise a seat that the successor has freed.
+        self._on_commit(changes, events)
+        # Another server may have become master during the write. Responding now could promise a
+        # seat that the new master has already released.
         if not self._store.is_master():
-            self._is_ending = True
+            self._is_stepping_down = True
             return
-        self._stored_op = last_op
-        waiting = self._waiting
-        self._waiting = []
-        for answer, decision in waiting:
+        self._committed_op = last_op
+        waiting = self._awaiting_commit
+        self._awaiting_commit = []
+        for future, decision in waiting:
             if decision.required_write > last_op:
-                self._waiting.append((answer, decision))
-            elif not answer.done():
-                answer.set_result(decision.response)
+                self._awaiting_commit.append((future, decision))
+            elif not future.done():
+                future.set_result(decision.response)
 
     def _apply(self, records: Sequence[Record], events: Sequence[UsageEvent]) -> None:
-        """Change the table as one operation, and add the records and events to the next batch."""
+        """Apply records to the in-memory table, and queue them and their events for commit."""
         if records:
-            self._changes += [(self._table.current_record(record), -1) for record in records]
-            self._changes += [(record, 1) for record in records]
+            # Deltas for the usage history: subtract each old record and add its replacement.
+            self._pending_changes += [
+                (self._table.current_record(record), -1) for record in records
+            ]
+            self._pending_changes += [(record, 1) for record in records]
             self._table.apply(records, clock.elapsed_s())
-            self._records += records
+            self._pending_records += records
             self.next_version = RecordVersion(self.term, self.next_version.op + 1)
         if records or events:
-            self._events += events
+            self._pending_events += events
             self._has_work.set()
         self._schedule_expiry()
 
     def _would_write(self, request: Request) -> bool:
-        """Whether a request is a new checkout or a return, which a read-only term refuses."""
+        """Whether a request is a new checkout or a check-in, which read-only mode rejects."""
         if isinstance(request, Checkout):
             return not self._table.first_seat(request.id)
         return isinstance(request, Return)
 
-    def _new_service(self, config: NodeConfig) -> LicenseService:
-        self._scheduled_by = config.safe_epoch_s
+    def _create_service(self, config: NodeConfig) -> LicenseService:
+        """Create the license service, remembering the clock offset to detect later clock jumps."""
+        self._service_clock_offset_s = config.safe_epoch_s
         return LicenseService(
             config,
             self._table,
@@ -271,15 +281,15 @@ class MasterRequestProcessor:
         )
 
     def _schedule_expiry(self) -> None:
-        """Set the timer for the next seat that expires, unless it is set for an earlier time."""
+        """Set the timer for the next lease expiry, unless it will already fire earlier."""
         due = self.service.next_expiry
-        if due < self._expiry_at and not self.is_read_only:
-            if self._expiry is not None:
-                self._expiry.cancel()
-            self._expiry_at = due
-            self._expiry = self._loop.call_later(due - clock.elapsed_s(), self._expire)
+        if due < self._expiry_deadline and not self.is_read_only:
+            if self._expiry_timer is not None:
+                self._expiry_timer.cancel()
+            self._expiry_deadline = due
+            self._expiry_timer = self._loop.call_later(due - clock.elapsed_s(), self._expire_leases)
 
-    def _expire(self) -> None:
-        self._expiry_at = timing.NEVER
+    def _expire_leases(self) -> None:
+        self._expiry_deadline = timing.NEVER
         if self.is_serving:
             self._apply(*self.service.expire(clock.elapsed_s()))

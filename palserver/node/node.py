@@ -1,7 +1,7 @@
-"""One license server through all its terms.
+"""The server's long-lived state, and request dispatch.
 
-While it is master, it passes requests to its `MasterRequestProcessor`. Otherwise it names the master to the client,
-or *parks* the request: it keeps it unanswered for a while, until there is a master.
+While the server is master, requests go to its `MasterRequestProcessor`. Otherwise it redirects the
+client to the master, or holds the request as a long poll until one is elected.
 """
 
 from __future__ import annotations
@@ -51,35 +51,35 @@ from palserver.wire.guard import unauthorized_response
 TICK_INTERVAL_S = 0.25
 RETRY_AFTER_S = 0.1
 HISTORY_UPDATE_INTERVAL_S = 300.0
-"""How often the hours of held seats are added to the history."""
+"""How often the usage time of held seats is added to the history."""
 
 ALERT_REPEAT_INTERVAL_S = 24 * HOUR_S
 
 HISTORY_WRITE_ALERT = Alert(
-    kind="history", text="The usage history cannot be written; see the log."
+    kind="history", text="Cannot write the usage history. See the log for details."
 )
 
 log = logging.getLogger("palserver")
 
 
 class ServerNode:
-    """A running license server: it takes decoded requests, and keeps the status and the warnings.
+    """Dispatches decoded requests, and maintains the server's status and alerts.
 
-    The sockets and HTTP are in `palserver.web`. A node lives on one event loop.
+    A node belongs to one event loop. Sockets and HTTP are handled by `palserver.web`.
 
     Attributes:
-        files: What is in force; ``config``, ``guard`` and ``digests`` follow from it.
-        trust: How far the wall clock can be believed.
+        files: The active files, from which ``config``, ``guard`` and ``digests`` are derived.
         addresses: The IP addresses on which the server listens.
-        notices: Alerts from outside the node, by what has found them.
-        denials: Since the start, by feature and problem. Unknown features have an empty name.
-        hold_cause: Why this server must grant no seat, whatever its store says; see `hold_back`.
-        gives_way_to: The servers for which it would hold back, for the status reply.
-        on_state: Called whenever `state` may have changed.
+        alerts_by_source: Alerts from other components, each under its own key.
+        denial_counts: Denials since startup, by feature (empty if unknown) and reason.
+        suspension_reason: Why this server must not grant seats, even if its store allows it.
+        yields_to: The servers for which it would suspend itself, as reported in its status.
+        on_state_change: Called whenever `state` may have changed.
+        incarnation: Identifies this run of the server.
     """
 
     store_cpu_cost_s = 0.0
-    """The CPU time that a checkout and its return take in other processes."""
+    """The CPU time that a checkout and its check-in cost in other processes, such as etcd."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class ServerNode:
         self.history = UsageRecorder(settings.state_dir, self.clock_monitor)
         self.events = EventLog(settings.state_dir)
         self.denial_counts: Counter[tuple[str, str]] = Counter()
-        self._repeated_denials = DenialAggregator()
+        self._denial_aggregator = DenialAggregator()
         self.adaptive_ttl = AdaptiveTtl(fixed=settings.ttl is not None)
         self.plaintext_clients = plaintext_clients.PlaintextClientTracker()
         self.addresses: Sequence[str] = ()
@@ -107,31 +107,31 @@ class ServerNode:
         self.debug_log = debug_log
         self._port = port
         self._master: MasterRequestProcessor | None = None
-        self._leading: asyncio.Task[MasterTerm] | None = None
+        self._election_task: asyncio.Task[MasterTerm] | None = None
         self.became_master = asyncio.Event()
         self._is_stopping = False
         self.suspension_reason = ""
         self.yields_to: Sequence[str] = ()
         self.on_state_change: Callable[[], None] = lambda: None
-        self._may_lead = asyncio.Event()
-        self._may_lead.set()
+        self._not_suspended = asyncio.Event()
+        self._not_suspended.set()
         self._long_polls = LongPollQueue()
         self._long_poll_futures: dict[int, ResponseFuture] = {}
-        self._numbers = count(1)
+        self._sequence = count(1)
         self.incarnation = int(clock.wall_s() * 1000)
-        self._warned_at: dict[tuple[str, str], float] = {}
-        self._settled_at = LONG_AGO
+        self._alert_logged_at: dict[tuple[str, str], float] = {}
+        self._history_updated_at = LONG_AGO
         store.on_change = self._on_store_change
         self.configure(files)
 
     @property
     def master(self) -> MasterRequestProcessor | None:
-        """The present term, while this server may decide."""
+        """The request processor while this server is the active master, otherwise None."""
         master = self._master
         return master if master and master.is_serving and not self.suspension_reason else None
 
     def configure(self, files: LoadedFiles) -> None:
-        """Put these files in force."""
+        """Apply newly loaded license and options files, and log a summary of them."""
         self.files = files
         self.config = with_clock_state(build_node_config(self.settings, files), self.clock_monitor)
         self.guard = build_request_guard(self.settings, files)
@@ -141,69 +141,70 @@ class ServerNode:
         if self._master:
             self._master.reconfigure(self.config)
             self.update_history()
-        self._warned_at.clear()
-        for remark in (*files.lint_messages, *self.settings.override_warnings):
-            log.warning("%s", remark)
+        self._alert_logged_at.clear()  # Log all active alerts again.
+        for message in (*files.lint_messages, *self.settings.override_warnings):
+            log.warning("%s", message)
         for feature, lines in files.lines.items():
             log.info("%s: %s", feature, describe_seats(lines, self.license_time_s()))
         log.info("Options file: %s", files.options.path if files.options else "none")
         self._log_alerts()
 
     def license_time_s(self) -> float:
-        """Return the time by which licenses end: this clock's, unless two other servers differ."""
+        """Return the time used for license dates: the local time, unless the peers outvote it."""
         wall_s = clock.wall_s()
         elapsed_s = clock.elapsed_s()
         majority = self.clock_monitor.find_overruling_clock(wall_s - elapsed_s)
         return majority.wall_s + elapsed_s if majority else wall_s
 
     def _update_active_license_lines(self) -> None:
-        """Go over to the license lines that count now, such as a renewal in another file."""
+        """Switch to the license lines that apply now, such as a renewal in another file."""
         files = self.files.as_of(self.license_time_s())
         if files.has_same_license_lines(self.files):
             self.files = files
         else:
-            log.info("Other license lines count from now on.")
+            log.info("The active license lines have changed.")
             self.poll_clock()
             self.configure(files)
 
     # --- terms ------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Serve each term that the store hands out, until `stop`."""
+        """Serve as master whenever elected, until `stop` is called."""
         while not self._is_stopping:
-            self._leading = asyncio.create_task(self._lead())
-            await asyncio.wait([self._leading])
-            if self._leading.cancelled():
+            self._election_task = asyncio.create_task(self._wait_until_elected())
+            await asyncio.wait([self._election_task])
+            if self._election_task.cancelled():
                 continue
             if not self._is_stopping:
-                await self._serve_term(self._leading.result())
+                await self._serve_term(self._election_task.result())
 
-    async def _lead(self) -> MasterTerm:
-        await self._may_lead.wait()
+    async def _wait_until_elected(self) -> MasterTerm:
+        await self._not_suspended.wait()
         return await self.store.become_master(self.config.features)
 
     def set_suspension(self, reason: str) -> None:
-        """End the term, and begin no other until this is called with an empty ``cause``."""
-        was_held, self.suspension_reason = self.suspension_reason, reason
+        """Step down and stay out of elections until called again with an empty ``reason``."""
+        previous_reason, self.suspension_reason = self.suspension_reason, reason
         if not reason:
-            self._may_lead.set()
-        elif not was_held:
-            self._may_lead.clear()
-            if self._leading:
-                self._leading.cancel()
+            self._not_suspended.set()
+        elif not previous_reason:
+            self._not_suspended.clear()
+            if self._election_task:
+                self._election_task.cancel()
             self._on_store_change()
 
     def stop(self) -> None:
-        """Let `run` return when all decided requests are answered."""
+        """Make `run` return after the pending responses are sent."""
         self._is_stopping = True
         if self._master:
             self._master.step_down()
-        if self._leading:
-            self._leading.cancel()
-        for parked in self._long_polls.pop_oldest():
-            self._answer_parked(parked.call.token, self._master_hint().no_master_response())
+        if self._election_task:
+            self._election_task.cancel()
+        for poll in self._long_polls.pop_oldest():
+            self._resolve_long_poll(poll.call.token, self._master_hint().no_master_response())
 
     async def _serve_term(self, term: MasterTerm) -> None:
+        """Serve as master until this server steps down or a write to the store fails."""
         self._master = MasterRequestProcessor(self.store, term, self.config, self._record_usage)
         self.update_history()
         self.history.begin_term(term.table.records())
@@ -214,99 +215,106 @@ class ServerNode:
         try:
             await self._master.run()
         except StoreError as error:
-            log.error("%s %s", error.message, error.advice)  # noqa: TRY400 - not a defect
+            log.error("%s %s", error.message, error.advice)  # noqa: TRY400 - no traceback needed
         finally:
             self.flush_repeated_denials()
             self.update_history(final=True)
             self._master = None
 
     def _record_new_term(self, term: MasterTerm) -> None:
-        """Note a change of master as an event. A single server has none."""
+        """Record a change of master in the event log. Triad only."""
 
     def _on_store_change(self) -> None:
-        """Serve the parked requests if this server is master; else answer those that are due."""
+        """React to a possible change of master by dispatching the requests waiting for one.
+
+        If this server is master, it processes them. Otherwise it steps down if necessary, and
+        responds to those that can be redirected or have timed out.
+        """
         self.on_state_change()
         now = clock.elapsed_s()
         master = self.master
         if master:
-            for parked in self._long_polls.pop_oldest():
-                answer = self._long_poll_futures[parked.call.token]
-                if not answer.done():
+            for poll in self._long_polls.pop_oldest():
+                future = self._long_poll_futures[poll.call.token]
+                if not future.done():
                     master.handle_request(
-                        parked.call.request, answer, waited_s=now - parked.received_at
+                        poll.call.request, future, waited_s=now - poll.received_at
                     )
             return
         if self._master:
             self._master.step_down()
-        for token, reply in self._long_polls.pop_finished(self._master_hint(), now):
-            self._answer_parked(token, reply)
+        for token, response in self._long_polls.pop_finished(self._master_hint(), now):
+            self._resolve_long_poll(token, response)
 
     # --- clients ----------------------------------------------------------------------------------
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
-        """Return the future reply to a request. Cancel it to drop a request that is parked."""
+        """Dispatch a client request, and return a future for its response.
+
+        A non-master may hold the request until a master is elected. Cancel the future to drop it.
+        """
         loop = asyncio.get_running_loop()
-        answer: ResponseFuture = loop.create_future()
+        future: ResponseFuture = loop.create_future()
         self._update_active_license_lines()
         if isinstance(call.request, Status):
-            answer.set_result(ApiResponse(status=200, body=self._build_status()))
+            future.set_result(ApiResponse(status=200, body=self._build_status()))
         elif master := self.master:
-            master.handle_request(call.request, answer)
+            master.handle_request(call.request, future)
         else:
-            token = next(self._numbers)
+            token = next(self._sequence)
             call = replace(call, token=token, park_s=0.0 if self._is_stopping else call.park_s)
-            if refused := self._long_polls.enqueue_or_reject(
+            if rejection := self._long_polls.enqueue_or_reject(
                 call, self._master_hint(), clock.elapsed_s()
             ):
-                answer.set_result(refused)
+                future.set_result(rejection)
             else:
-                self._long_poll_futures[token] = answer
-                # An event loop may run a timer a little early, when the request would not be due
-                # yet.
+                self._long_poll_futures[token] = future
+                # Add 2 ms, because timers can fire slightly before the deadline.
                 timer = loop.call_later(call.park_s + 0.002, self._on_store_change)
-                answer.add_done_callback(lambda _: self._forget_parked(token, timer))
-        return answer
+                future.add_done_callback(lambda _: self._discard_long_poll(token, timer))
+        return future
 
     def reject_if_unauthorized(self, call: ClientCall, headers: Headers) -> ApiResponse | None:
-        """Return the refusal of a request that lacks an access key, and log a denied checkout."""
+        """Return a 401 response if a required access key is missing or wrong. Logs checkouts."""
         if self.guard.is_authorized(call.request, headers):
             return None
-        refused = unauthorized_response(headers, is_master=self.master is not None)
+        rejection = unauthorized_response(headers, is_master=self.master is not None)
         if self.master and isinstance(call.request, Checkout):
-            self._record_usage((), add_denial_cause(deny(call.request, refused)).usage_events)
-        return refused
+            self._record_usage((), add_denial_cause(deny(call.request, rejection)).usage_events)
+        return rejection
 
     def common_response_fields(self) -> dict[str, object]:
-        """Return the members of every reply."""
+        """Return the fields that every response includes."""
         view = self.store.view()
         role = self.files.role.value
         return {"node": self.name, "role": role, "cluster": view.cluster, "term": view.term}
 
-    def _answer_parked(self, token: int, reply: ApiResponse) -> None:
+    def _resolve_long_poll(self, token: int, response: ApiResponse) -> None:
         if not self._long_poll_futures[token].done():
-            self._long_poll_futures[token].set_result(reply)
+            self._long_poll_futures[token].set_result(response)
 
-    def _forget_parked(self, token: int, timer: asyncio.Handle) -> None:
+    def _discard_long_poll(self, token: int, timer: asyncio.Handle) -> None:
         timer.cancel()
         self._long_polls.discard(token)
         del self._long_poll_futures[token]
 
     def _master_hint(self) -> MasterHint:
-        """Return what a client is told about the master when this server does not serve."""
+        """Describe the master and quorum for clients that this server cannot serve itself."""
         view = self.store.view()
-        other = None if view.master is self.files.role else view.master
+        remote_master = None if view.master is self.files.role else view.master
         return MasterHint(
-            master=other,
+            master=remote_master,
             master_term=view.term,
+            # A suspended standalone server reports no quorum, since no peer can take over.
             quorum=view.quorum and (self.files.license.is_triad or not self.suspension_reason),
             retry_s=RETRY_AFTER_S,
             cause=self.suspension_reason or view.cause,
         )
 
-    # --- what it reports --------------------------------------------------------------------------
+    # --- status -----------------------------------------------------------------------------------
 
     def state(self) -> str:
-        """Return the ``state`` of the status reply, which is answered also without a quorum."""
+        """Return this server's state in the cluster, as shown in the status response."""
         if self.master:
             return "master"
         hint = self._master_hint()
@@ -323,11 +331,11 @@ class ServerNode:
         return self.state() in {"master", "standby"}
 
     def is_store_lagging(self) -> bool:
-        """Whether clients must be held back, so that the store gets the time to keep its term."""
+        """Whether clients must be throttled so that the store has time to keep the master lease."""
         return False
 
     def health(self) -> str:
-        """Return `state`, or why a server in that state grants nothing."""
+        """Return `state`, unless another problem prevents this server from granting seats."""
         if not has_valid_line(self.files.lines, self.license_time_s()):
             return "unlicensed"
         if clock.wall_s() >= self.files.certificate_until_s:
@@ -335,19 +343,19 @@ class ServerNode:
         return "read_only" if self.master and self.master.is_read_only else self.state()
 
     def held_checkouts(self) -> Iterable[SeatRecord]:
-        """Return the first seat of each checkout, as far as this server knows them."""
+        """Return the first seat of each checkout known to this server."""
         return self._master.held_checkouts() if self._master else ()
 
     def seats_in_use(self, feature: str) -> int:
-        """Count the taken seats of a feature, as far as this server knows them."""
+        """Count the held seats of a feature that are known to this server."""
         return self._master.seats_in_use(feature) if self._master else 0
 
     def pool_usage(self) -> Sequence[Any]:
-        """Return the counts of each feature; only a master knows them."""
+        """Return each feature's seat counts. Empty unless this server is master."""
         return self._master.service.summarize_pools(clock.elapsed_s()) if self._master else ()
 
     def alerts(self) -> list[Alert]:
-        """Return what needs attention now."""
+        """Collect the active alerts from all components, without duplicates."""
         alerts = [
             *self.store.view().alerts,
             *self.clock_monitor.alerts(),
@@ -365,27 +373,29 @@ class ServerNode:
             *address_family_alerts(self.files.single_ip_version_rules, self.addresses),
         ]
         return [
-            replace(e, text=replace_flags_with_ini_keys(e.text, self.settings))
-            for e in dict.fromkeys(alerts)
+            replace(alert, text=replace_flags_with_ini_keys(alert.text, self.settings))
+            for alert in dict.fromkeys(alerts)
         ]
 
     def health_by_server(self) -> dict[str, ServerHealth]:
-        """Return how this server is, and each other one that it hears; by ``port@host``."""
+        """Return the health of this server and its reachable peers, keyed by ``port@host``."""
         return {self.name: ServerHealth(self.health(), [alert.text for alert in self.alerts()])}
 
     async def publish_health(self) -> None:
-        """Tell the other servers how this one is, until cancelled. A single server has none."""
+        """Publish this server's health to its peers until canceled. Triad only."""
 
     def _build_status(self) -> dict[str, object]:
+        """Build the body of the ``GET /v1/status`` response."""
         view = self.store.view()
         master = self.files.role if self.master else self._master_hint().master
-        gives_way_to = [*self.yields_to, *(() if self.master else view.yields_to)]
+        # The servers that take precedence over this one, to prevent split-brain.
+        yields_to = [*self.yields_to, *(() if self.master else view.yields_to)]
         return {
             "state": self.state(),
             "quorum": self._master_hint().quorum,
             "master": master.value if master else None,
             "incarnation": self.incarnation,
-            "seq": next(self._numbers),
+            "seq": next(self._sequence),
             "triad": list(self.config.triad),
             "primary_is_master": self.config.primary_is_master,
             "heartbeat_interval_s": view.heartbeat_interval_s,
@@ -397,29 +407,35 @@ class ServerNode:
             "hears": [role.value for role in view.reachable_peers],
             "warnings": [asdict(alert) for alert in self.alerts()],
             **({"advice": list(view.advice)} if view.advice else {}),
-            **({"gives_way_to": gives_way_to} if gives_way_to else {}),
+            **({"gives_way_to": yields_to} if yields_to else {}),
             **({} if self.files.license.is_triad else {"hostid": self.files.server.hostid}),
         }
 
     def _record_usage(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
-        """Pass stored changes and events to the history, the list of events and the debug log."""
+        """Record committed seat changes and events in the usage history, logs and metrics.
+
+        Repeated denials are aggregated so that they do not flood the logs.
+        """
         with self.events.error_suppressor:
-            listed, counts = self._repeated_denials.aggregate(
+            events_to_log, counts = self._denial_aggregator.aggregate(
                 events, self.config.features, clock.elapsed_s()
             )
             self.history.record(changes, counts)
-            self._list(listed)
+            self._log_events(events_to_log)
             for event in events:
                 if event.kind == "DENIED":
+                    # Count unknown features together, so that clients cannot add unlimited keys.
                     feature = event.feature if event.feature in self.config.features else ""
                     self.denial_counts[feature, get_denial_reason(event)] += 1
 
     def flush_repeated_denials(self) -> None:
-        """List the denials that are folded so far, without waiting for the end of their windows."""
+        """Log the aggregated denials now, without waiting for their time windows to close."""
         with self.events.error_suppressor:
-            self._list(self._repeated_denials.pop_summaries(clock.elapsed_s(), flush_all=True))
+            self._log_events(
+                self._denial_aggregator.pop_summaries(clock.elapsed_s(), flush_all=True)
+            )
 
-    def _list(self, events: Sequence[UsageEvent]) -> None:
+    def _log_events(self, events: Sequence[UsageEvent]) -> None:
         if events:
             self.events.record(events)
             self.debug_log.write([line for event in events for line in event.lines])
@@ -427,59 +443,63 @@ class ServerNode:
     # --- periodic work ----------------------------------------------------------------------------
 
     async def tick_forever(self) -> None:
-        """Call `tick` every `TICK_INTERVAL_S`, until cancelled."""
+        """Call `tick` every `TICK_INTERVAL_S`, until canceled."""
         while True:
             await asyncio.sleep(TICK_INTERVAL_S)
             await self.tick()
 
     async def tick(self) -> None:
-        """Do the periodic work: follow the clock and the date, log warnings, write the history."""
+        """Do periodic maintenance: check the clock and license dates, log alerts, save history."""
         self.poll_clock()
         self._update_active_license_lines()
         if master := self.master:
             master.tick(self.config, self.adaptive_ttl.extended_ttl_s)
         self._on_store_change()
         with self.events.error_suppressor:
-            self._list(self._repeated_denials.pop_summaries(clock.elapsed_s()))
+            self._log_events(self._denial_aggregator.pop_summaries(clock.elapsed_s()))
         self._log_alerts()
-        if clock.elapsed_s() >= self._settled_at + HISTORY_UPDATE_INTERVAL_S:
+        if clock.elapsed_s() >= self._history_updated_at + HISTORY_UPDATE_INTERVAL_S:
             self.update_history()
         await self.history.flush()
 
     def poll_clock(self) -> None:
-        """Read the clock. After a jump, tell the service, the history and the next run."""
-        trust = self.clock_monitor
+        """Check for a wall clock jump, and pass the clock state on to the config and history."""
+        monitor = self.clock_monitor
         before = self.clock_monitor.local
-        trust.update(clock.wall_s(), clock.elapsed_s())
-        self.config = with_clock_state(self.config, trust)
+        monitor.update(clock.wall_s(), clock.elapsed_s())
+        self.config = with_clock_state(self.config, monitor)
         self.history.sync_clock()
-        if abs(step_s := trust.local.wall_s - before.wall_s) > CLOCK_JUMP_THRESHOLD_S:
-            log.warning("The clock was set by %+.0f seconds.", step_s)
+        if abs(step_s := monitor.local.wall_s - before.wall_s) > CLOCK_JUMP_THRESHOLD_S:
+            log.warning("The system clock jumped by %+.0f seconds.", step_s)
         if (
             abs(step_s) > CLOCK_JUMP_THRESHOLD_S
-            or abs(trust.local.trusted_s - before.trusted_s) > CLOCK_JUMP_THRESHOLD_S
+            or abs(monitor.local.trusted_s - before.trusted_s) > CLOCK_JUMP_THRESHOLD_S
         ):
-            self._settled_at = LONG_AGO
+            self._history_updated_at = LONG_AGO
 
     def update_history(self, *, final: bool = False) -> None:
-        """Add the hours of held seats, and the licensed counts, to the history."""
-        self._settled_at = clock.elapsed_s()
-        write_saved_clock(self.settings.state_dir, self.clock_monitor.snapshot(self._settled_at))
+        """Add the elapsed seat time and the licensed counts to the history, and save the clock."""
+        self._history_updated_at = clock.elapsed_s()
+        write_saved_clock(
+            self.settings.state_dir, self.clock_monitor.snapshot(self._history_updated_at)
+        )
         limits = {pool["feature"]: pool["total"] for pool in self.pool_usage()}
         self.history.accrue_time(limits, end_term=final)
 
     def _log_alerts(self) -> None:
-        """Log each alert when it appears, and then daily; and when none of its kind is left."""
-        alerts = {_topic_of(alert): alert for alert in self.alerts()}
-        for kind in sorted({kind for kind, _ in self._warned_at} - {kind for kind, _ in alerts}):
-            log.info("The %s warnings are over.", kind)
-        self._warned_at = {topic: self._warned_at.get(topic, LONG_AGO) for topic in alerts}
-        for topic, alert in alerts.items():
-            if clock.elapsed_s() >= self._warned_at[topic] + ALERT_REPEAT_INTERVAL_S:
-                self._warned_at[topic] = clock.elapsed_s()
+        """Log each alert when it appears and daily after that, and log when a kind has cleared."""
+        alerts = {_deduplication_key(alert): alert for alert in self.alerts()}
+        for kind in sorted(
+            {kind for kind, _ in self._alert_logged_at} - {kind for kind, _ in alerts}
+        ):
+            log.info("The %s warnings have cleared.", kind)
+        self._alert_logged_at = {key: self._alert_logged_at.get(key, LONG_AGO) for key in alerts}
+        for key, alert in alerts.items():
+            if clock.elapsed_s() >= self._alert_logged_at[key] + ALERT_REPEAT_INTERVAL_S:
+                self._alert_logged_at[key] = clock.elapsed_s()
                 log.warning("%s", alert.text)
 
 
-def _topic_of(alert: Alert) -> tuple[str, str]:
-    """Return what makes an alert new. A count that changes with each client would fill the log."""
+def _deduplication_key(alert: Alert) -> tuple[str, str]:
+    """Identify an alert for logging, ignoring a changing client count that would flood the log."""
     return alert.kind, "" if alert.kind == plaintext_clients.ALERT_KIND else alert.text

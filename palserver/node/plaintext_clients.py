@@ -1,4 +1,4 @@
-"""Count the clients that ``--allow-plain`` serves without TLS, for its standing warning."""
+"""Track the clients that connect without TLS, for the ``--allow-plain`` warning."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from palserver.model.problems import format_utc
 ALERT_KIND = "plain"
 
 MAX_LOGGED_ADDRESSES = 20_000
-"""How many addresses the log names in one run."""
+"""The maximum number of client addresses to log per run."""
 
 log = logging.getLogger("palserver")
 
 
 class PlaintextClientTracker:
-    """Tracks the open connections without TLS that were used for seats.
+    """Tracks the open plaintext connections that have carried seat requests.
 
-    Each running program keeps one connection, so their number is the number of such clients.
+    Each running application keeps one connection, so this also counts the clients.
     """
 
     def __init__(self) -> None:
         self._connections: set[Hashable] = set()
-        self._logged: set[str] = set()
-        self._none_since_s = clock.wall_s()
+        self._logged_addresses: set[str] = set()
+        self._last_disconnect_s = clock.wall_s()
 
     @property
     def has_connections(self) -> bool:
@@ -35,54 +35,61 @@ class PlaintextClientTracker:
         return bool(self._connections)
 
     def add(self, connection: Hashable, address: str) -> None:
-        """Note a request. Its address goes into the log, since every client sees the warning."""
+        """Record a request. The address is only logged, because every client can read alerts."""
         self._connections.add(connection)
-        if address not in self._logged and len(self._logged) < MAX_LOGGED_ADDRESSES:
-            self._logged.add(address)
-            log.info("The client at %s uses no TLS.", address)
+        if (
+            address not in self._logged_addresses
+            and len(self._logged_addresses) < MAX_LOGGED_ADDRESSES
+        ):
+            self._logged_addresses.add(address)
+            log.info("The client at %s is not using TLS.", address)
 
     def discard(self, connection: Hashable) -> None:
-        """Note that a connection has ended."""
+        """Record that a connection has closed."""
         if connection in self._connections:
             self._connections.remove(connection)
-            self._none_since_s = clock.wall_s()
+            self._last_disconnect_s = clock.wall_s()
 
     def alerts(self, settings: Settings, *, is_master: bool) -> list[Alert]:
-        """Return the warning. Only a master has the connections of running programs."""
+        """Warn while a TLS server still accepts plaintext, and say whether any client needs it.
+
+        Only the master can tell, because clients stay connected to it.
+        """
         if not (settings.allow_plain and settings.tls_cert):
             return []
         if count := len(self._connections):
-            found = _describe(count)
+            status = _format_client_count(count)
         elif is_master:
-            since = format_utc(self._none_since_s)[:16].replace("T", " ")
-            found = f"This server has had no client without TLS since {since} UTC."
+            since = format_utc(self._last_disconnect_s)[:16].replace("T", " ")
+            status = f"This server has seen no clients without TLS since {since} UTC."
         else:
-            found = "The master counts the clients without TLS."
-        advice = "Remove the setting when all clients have TLS=yes."
-        return [Alert(kind=ALERT_KIND, text=f"--allow-plain is set. {found} {advice}")]
+            status = "Check the master for the number of clients without TLS."
+        advice = "Remove this setting once all clients use TLS=yes."
+        return [Alert(kind=ALERT_KIND, text=f"--allow-plain is set. {status} {advice}")]
 
-    def check_restart(self, now: Settings, restart: Settings, *, is_master: bool) -> list[Alert]:
-        """Return a warning if a restart with other settings for TLS would lock clients out."""
+    def check_restart(self, current: Settings, new: Settings, *, is_master: bool) -> list[Alert]:
+        """Warn if restarting with the new TLS settings would lock out clients."""
         count = len(self._connections)
-        if now.tls_cert and not restart.tls_cert:
-            text = "After a restart, clients with TLS=yes cannot connect, and lose their seats."
+        if current.tls_cert and not new.tls_cert:
+            text = "After a restart, clients with TLS=yes will be locked out and lose their seats."
             return [Alert(kind=ALERT_KIND, text=text)]
-        if not _serves_plain(now) or _serves_plain(restart):
+        if not _accepts_plaintext(current) or _accepts_plaintext(new):
             return []
-        if now.tls_cert and is_master and not count:
+        # The master sees every client, so it knows if all of them have switched to TLS.
+        if current.tls_cert and is_master and not count:
             return []
         sentences = [
-            "After a restart, clients without TLS cannot connect, and lose their seats.",
-            *([_describe(count)] if count else []),
-            "Have allow-plain set until all clients have TLS=yes.",
+            "After a restart, clients without TLS will be locked out and lose their seats.",
+            *([_format_client_count(count)] if count else []),
+            "Enable allow-plain until all clients use TLS=yes.",
         ]
         return [Alert(kind=ALERT_KIND, text=" ".join(sentences))]
 
 
-def _serves_plain(settings: Settings) -> bool:
+def _accepts_plaintext(settings: Settings) -> bool:
     return settings.allow_plain or not settings.tls_cert
 
 
-def _describe(count: int) -> str:
+def _format_client_count(count: int) -> str:
     clients = "1 client is" if count == 1 else f"{count} clients are"
-    return f"{clients} still connected without TLS; the log has the addresses."
+    return f"{clients} still connected without TLS. See the log for addresses."

@@ -1,8 +1,9 @@
-"""Decode client requests, and encode replies.
+"""Decode client requests and encode responses.
 
-Everything that the protocol does not allow is refused, so later code need not check types or ranges
-again. Unknown members are dropped. The client's codec is not used here, so that an error in it
-cannot go unnoticed.
+Requests are fully validated here, so later code need not check types or ranges. Unknown fields are
+dropped. The client's codec is deliberately not reused, so that its bugs cannot go unnoticed.
+
+`Refused`, `Reply` and `write_reply` are public: the fake server re-exports them for custom faults.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from palserver.model.problems import problem_response
 from palserver.model.requests import Checkout, ClientCall, Renew, Request, Return, Status, Usage
 
 Headers = Iterable[tuple[bytes, bytes]]
-"""Names are in lower case, as in ASGI."""
+"""Header names are lowercase, as in ASGI."""
 
-MAX_REQUEST_BYTES = 64 * 1024  # limit of the protocol for a client's request
-MAX_REQUESTED_TTL_S = 24 * 3600.0  # that a client may ask for; it gets the server's ttl at most
-MAX_BORROW_DURATION_S = 10 * 365 * 24 * 3600.0  # far above any useful borrowing time
+MAX_REQUEST_BYTES = 64 * 1024  # Defined by the protocol.
+MAX_REQUESTED_TTL_S = 24 * 3600.0  # The granted TTL is also capped at the server's.
+MAX_BORROW_DURATION_S = 10 * 365 * 24 * 3600.0  # Far longer than any practical borrow period.
 
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _INTEGER = re.compile(r"[0-9]{1,16}")
@@ -38,10 +39,10 @@ _VERSION = re.compile(r"v[0-9]+")
 
 
 class Refused(Exception):
-    """A request is refused before the licensing rules see it, for example as unreadable.
+    """Rejects a request, such as a malformed one, before it reaches the licensing rules.
 
-    ``name`` is a key of ``PROBLEMS``. ``status`` replaces the HTTP status of that problem.
-    ``allow`` lists the methods that the path accepts.
+    ``name`` is a key of ``PROBLEMS``, and ``status`` overrides its HTTP status. ``allow`` is the
+    value of the Allow header.
     """
 
     def __init__(
@@ -53,13 +54,13 @@ class Refused(Exception):
         self.allow = allow
 
     def body(self) -> dict[str, object]:
-        """Return the problem details (RFC 9457), without the members that every reply contains."""
+        """Return the RFC 9457 problem details, without the fields common to all responses."""
         return {**self._problem.body, "status": self.status}
 
 
 @fast_dataclass
 class Reply:
-    """An encoded HTTP reply."""
+    """An encoded HTTP response."""
 
     status: int
     headers: tuple[tuple[bytes, bytes], ...]
@@ -67,43 +68,47 @@ class Reply:
 
 
 def body_too_large_error(limit_bytes: int) -> Refused:
-    """Return the refusal of a body over ``limit_bytes``."""
+    """Build the error for a request body that exceeds ``limit_bytes``."""
     return Refused(f"The body is larger than {limit_bytes} bytes.", name="too-large")
 
 
 def unsupported_version_error(version: str, *, supported: str) -> Refused:
-    """Return the refusal of a request in another version of the protocol."""
-    detail = f"Version {version!r} of the protocol is not spoken here; {supported!r} is."
+    """Build the error for a request with an unsupported protocol version."""
+    detail = f"Protocol version {version!r} is not supported. Use {supported!r}."
     return Refused(detail, name="unsupported-version")
 
 
 def decode_request(
     *, method: str, path: str, headers: Headers, body: bytes, address: str = ""
 ) -> ClientCall:
-    """Decode the request of the client at ``address``. Raises Refused, which contains the reply."""
+    """Route and validate an HTTP request from the client at ``address``.
+
+    Raises Refused, which carries the error response, if the request is invalid.
+    """
     path, _, query = path.partition("?")
-    resource, checkout_id = _resource(path)
-    methods = _RESOURCES.get((resource, bool(checkout_id)))
-    if methods is None:
-        raise Refused(f"There is nothing at {path!r}.", status=404)
-    # The server leaves out the body of the reply to HEAD.
-    read = methods.get("GET" if method == "HEAD" else method)
-    if read is None:
-        allow = ", ".join(methods).replace("GET", "GET, HEAD")
+    resource, checkout_id = _parse_path(path)
+    decoders = _ROUTES.get((resource, bool(checkout_id)))
+    if decoders is None:
+        raise Refused(f"No resource exists at {path!r}.", status=404)
+    # HEAD is handled like GET; the HTTP server omits the body.
+    decode = decoders.get("GET" if method == "HEAD" else method)
+    if decode is None:
+        allow = ", ".join(decoders).replace("GET", "GET, HEAD")
         raise Refused(f"{method} is not allowed at {path!r}; use {allow}.", status=405, allow=allow)
-    # A status request is never held or refused.
-    park_s, after_term = (0.0, 0) if resource == "status" else _wait_limits(headers)
+    # Status requests get an immediate response. Others may wait for a master to be elected.
+    wait_s, after_term = (0.0, 0) if resource == "status" else _parse_long_poll_headers(headers)
     try:
-        request = read(checkout_id, body, address)
+        request = decode(checkout_id, body, address)
         if isinstance(request, Usage):
-            request = Usage(after=_after(query), shows_ids=False)
-        return ClientCall(request=request, park_s=park_s, after_term=after_term)
+            # Hide checkout IDs, because anyone who knows one can release its seats.
+            request = Usage(after=_parse_page_cursor(query), shows_ids=False)
+        return ClientCall(request=request, park_s=wait_s, after_term=after_term)
     except json_fields.FieldError as error:
         raise Refused(str(error)) from error
 
 
 def decode_json_object(body: bytes) -> dict[str, object]:
-    """Decode a body that must be one JSON object in UTF-8 with finite numbers. Raises Refused."""
+    """Parse a request body as a UTF-8 JSON object. Raises Refused if it is invalid."""
     try:
         value = json_fields.from_json(body)
     except UnicodeDecodeError as error:
@@ -116,14 +121,14 @@ def decode_json_object(body: bytes) -> dict[str, object]:
 
 
 def write_reply(status: int, body: Mapping[str, object], *, allow: str = "") -> Reply:
-    """Encode a reply.
+    """Encode a JSON body as an HTTP response with the appropriate headers.
 
-    From status 400 on, the body is a problem. Its ``retry_after_s`` becomes the Retry-After header,
-    in whole seconds, rounded up.
+    Errors are sent as RFC 9457 problem details. Their ``retry_after_s`` field, rounded up, becomes
+    the Retry-After header.
     """
     content = json_fields.to_json(body).encode("ascii")
-    kind = b"application/problem+json" if status >= 400 else b"application/json"
-    headers = [(b"content-type", kind), (b"content-length", b"%d" % len(content))]
+    content_type = b"application/problem+json" if status >= 400 else b"application/json"
+    headers = [(b"content-type", content_type), (b"content-length", b"%d" % len(content))]
     if status >= 400 and isinstance(retry_after_s := body.get("retry_after_s"), int | float):
         headers.append((b"retry-after", b"%d" % math.ceil(retry_after_s)))
     if status == 401:
@@ -133,87 +138,92 @@ def write_reply(status: int, body: Mapping[str, object], *, allow: str = "") -> 
     return Reply(status=status, headers=tuple(headers), body=content)
 
 
-def _resource(path: str) -> tuple[str, str]:
-    """Return the resource that ``path`` names, and the id after it (empty if none)."""
+def _parse_path(path: str) -> tuple[str, str]:
+    """Split a URL path into its resource name and checkout ID, which may be empty."""
     version, _, rest = path.removeprefix("/").partition("/")
     if version != "v1":
         if _VERSION.fullmatch(version):
             raise unsupported_version_error(version, supported="v1")
-        raise Refused(f"There is nothing at {path!r}.", status=404)
+        raise Refused(f"No resource exists at {path!r}.", status=404)
     resource, _, checkout_id = rest.partition("/")
     return resource, checkout_id
 
 
-def _wait_limits(headers: Headers) -> tuple[float, int]:
-    """Decode ``Prefer: wait=S`` (RFC 7240) and ``After-Term: N``. Ignore other preferences."""
-    park_s = 0
+def _parse_long_poll_headers(headers: Headers) -> tuple[float, int]:
+    """Return how long the client will wait for a master, and the election term it must exceed.
+
+    These come from ``Prefer: wait=S`` (RFC 7240) and ``After-Term: N``, and default to 0.
+    """
+    wait_s = 0
     after_term = 0
     for name, value in headers:
         if name == b"prefer":
             for preference in value.decode("latin-1").split(","):
                 token, _, setting = preference.partition(";")[0].partition("=")
                 if token.strip().lower() == "wait":
-                    park_s = _read_integer(
+                    wait_s = _parse_integer(
                         "Prefer: wait", setting.strip().strip('"'), MAX_LONG_POLL_S
                     )
         elif name == b"after-term":
-            after_term = _read_integer(
+            after_term = _parse_integer(
                 "After-Term", value.decode("latin-1").strip(), MAX_JSON_INTEGER
             )
-    return float(park_s), after_term
+    return float(wait_s), after_term
 
 
-def _read_integer(name: str, text: str, limit: int) -> int:
+def _parse_integer(name: str, text: str, limit: int) -> int:
     if not _INTEGER.fullmatch(text) or int(text) > limit:
         got = text[:MAX_TEXT_LENGTH]
         raise Refused(f"{name} must be an integer from 0 to {limit}, got {got!r}.")
     return int(text)
 
 
-# --- the requests, one by one ---------------------------------------------------------------------
+# --- request decoders -----------------------------------------------------------------------------
 
 
-_NAME = json_fields.printable(minimum=1, maximum=MAX_NAME_LENGTH)
-_TEXT = json_fields.printable(maximum=MAX_TEXT_LENGTH)
-_NONEMPTY_TEXT = json_fields.printable(minimum=1, maximum=MAX_TEXT_LENGTH)
-_TTL = partial(json_fields.read_number, minimum=0, maximum=MAX_REQUESTED_TTL_S, is_open=True)
+_validate_name = json_fields.printable(minimum=1, maximum=MAX_NAME_LENGTH)
+_validate_text = json_fields.printable(maximum=MAX_TEXT_LENGTH)
+_validate_nonempty_text = json_fields.printable(minimum=1, maximum=MAX_TEXT_LENGTH)
+_validate_ttl = partial(
+    json_fields.read_number, minimum=0, maximum=MAX_REQUESTED_TTL_S, is_open=True
+)
 
-_HOLDER = partial(
+_validate_holder = partial(
     json_fields.read_members,
     readers={
-        "user": _NONEMPTY_TEXT,
-        "host": _NONEMPTY_TEXT,
-        "display": _TEXT,
-        "app": _TEXT,
+        "user": _validate_nonempty_text,
+        "host": _validate_nonempty_text,
+        "display": _validate_text,
+        "app": _validate_text,
         "pid": json_fields.read_int,
     },
     needed=("user", "host"),
 )
-_RECLAIM = partial(
+_validate_reclaim = partial(
     json_fields.read_members,
     readers={
-        "cluster": _TEXT,
-        "granted_at": _TEXT,
+        "cluster": _validate_text,
+        "granted_at": _validate_text,
         "seq": json_fields.read_int,
         "term": json_fields.read_int,
     },
 )
-_CHECKOUT = partial(
+_validate_checkout = partial(
     json_fields.read_members,
     readers={
-        "feature": _NAME,
-        "version": _NAME,
+        "feature": _validate_name,
+        "version": _validate_name,
         "count": partial(json_fields.read_int, minimum=1),
-        "holder": _HOLDER,
+        "holder": _validate_holder,
         "queue": json_fields.read_bool,
-        "ttl_s": json_fields.or_none(_TTL),
-        "nonce": json_fields.or_none(_TEXT),
-        "reclaim": json_fields.or_none(_RECLAIM),
+        "ttl_s": json_fields.or_none(_validate_ttl),
+        "nonce": json_fields.or_none(_validate_text),
+        "reclaim": json_fields.or_none(_validate_reclaim),
     },
     needed=("feature", "version", "count", "holder"),
 )
 
-_BORROW = partial(
+_validate_borrow = partial(
     json_fields.read_members,
     readers={
         "for_s": partial(
@@ -224,72 +234,72 @@ _BORROW = partial(
 )
 
 
-def _read_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
-    checkout_id = _checkout_id(checkout_id)
-    members = decode_json_object(body)
-    given = _CHECKOUT(members, "")
-    given["id"] = checkout_id
-    given["nonce"] = given.get("nonce") or ""
-    # Anything but another id is ignored: to earlier servers this is an unknown member.
-    if isinstance(held := members.get("replaces"), str) and _UUID.fullmatch(held):
-        given["replaces"] = "" if held == checkout_id else held
-    return Checkout(**given, address=address)
+def _decode_checkout(checkout_id: str, body: bytes, address: str) -> Checkout:
+    checkout_id = _validate_checkout_id(checkout_id)
+    payload = decode_json_object(body)
+    fields = _validate_checkout(payload, "")
+    fields["id"] = checkout_id
+    fields["nonce"] = fields.get("nonce") or ""
+    # Ignore an invalid value, for compatibility with servers that do not know this field.
+    if isinstance(old_id := payload.get("replaces"), str) and _UUID.fullmatch(old_id):
+        fields["replaces"] = "" if old_id == checkout_id else old_id
+    return Checkout(**fields, address=address)
 
 
-def _read_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
-    read = _read_checkout(checkout_id, body, address)
-    members = decode_json_object(body)
-    for_s = _BORROW(members, "")["for_s"]
-    held = members.get("replaces")
-    replaces = "" if held is None else _checkout_id(held)
-    # Nobody renews a borrowed seat, so it cannot wait in a queue either.
-    return replace(read, for_s=for_s, replaces=replaces, queue=False, ttl_s=None, reclaim=None)
+def _decode_borrow(checkout_id: str, body: bytes, address: str) -> Checkout:
+    checkout = _decode_checkout(checkout_id, body, address)
+    payload = decode_json_object(body)
+    for_s = _validate_borrow(payload, "")["for_s"]
+    old_id = payload.get("replaces")
+    replaces = "" if old_id is None else _validate_checkout_id(old_id)
+    # Borrowed seats are never renewed, so the request cannot keep a queue position either.
+    return replace(checkout, for_s=for_s, replaces=replaces, queue=False, ttl_s=None, reclaim=None)
 
 
-def _ids(body: bytes) -> tuple[str, ...]:
-    members = decode_json_object(body)
-    ids = json_fields.read_list(members.get("ids"), "ids")
+def _decode_ids(body: bytes) -> tuple[str, ...]:
+    payload = decode_json_object(body)
+    ids = json_fields.read_list(payload.get("ids"), "ids")
     if len(ids) > MAX_IDS_PER_REQUEST:
         raise Refused(
-            f"ids holds {len(ids)} ids; one request may name {MAX_IDS_PER_REQUEST} at most."
+            f"The request has {len(ids)} IDs, but at most {MAX_IDS_PER_REQUEST} are allowed."
         )
-    return tuple(map(_checkout_id, ids))
+    return tuple(map(_validate_checkout_id, ids))
 
 
-def _read_return(body: bytes) -> Return:
-    ids = _ids(body)
+def _decode_checkin(body: bytes) -> Return:
+    ids = _decode_ids(body)
     idle = decode_json_object(body).get("idle")
-    # Earlier releases ignored this member, so no value of it may keep seats from coming back.
-    named = [each for each in idle if isinstance(each, str)] if isinstance(idle, list) else ()
-    return Return(ids=ids, idle=frozenset(named))
+    # Older releases ignore this field, so an invalid value must not prevent the check-in.
+    idle_ids = [item for item in idle if isinstance(item, str)] if isinstance(idle, list) else ()
+    return Return(ids=ids, idle=frozenset(idle_ids))
 
 
-def _after(query: str) -> int | None:
-    """Decode ``after=N``. Ignore other parameters."""
+def _parse_page_cursor(query: str) -> int | None:
+    """Parse ``after=N`` from a query string, ignoring other parameters."""
     for parameter in query.split("&"):
         name, _, value = parameter.partition("=")
         if name == "after":
-            return _read_integer("after", value, MAX_JSON_INTEGER)
+            return _parse_integer("after", value, MAX_JSON_INTEGER)
     return None
 
 
-def _checkout_id(value: object) -> str:
-    """Decode a UUID in canonical form: two forms of one id would take two seats (G3)."""
+def _validate_checkout_id(value: object) -> str:
+    """Require a canonical UUID, because two spellings of one ID would take two seats (G3)."""
     if not isinstance(value, str) or not _UUID.fullmatch(value):
         got = json_fields.describe(value)
-        raise Refused(f"A checkout id must be a UUID in lower case, as in RFC 9562, got {got}.")
+        raise Refused(f"The checkout ID must be a lowercase UUID (RFC 9562), got {got}.")
     return value
 
 
-_RESOURCES: dict[tuple[str, bool], dict[str, Callable[[str, bytes, str], Request]]] = {
+_ROUTES: dict[tuple[str, bool], dict[str, Callable[[str, bytes, str], Request]]] = {
     ("status", False): {"GET": lambda *_: Status()},
     ("usage", False): {"GET": lambda *_: Usage(shows_ids=False)},
     ("checkouts", True): {
-        "PUT": _read_checkout,
-        "DELETE": lambda id_, *_: Return(ids=(_checkout_id(id_),), single=True),
+        "PUT": _decode_checkout,
+        "DELETE": lambda id_, *_: Return(ids=(_validate_checkout_id(id_),), single=True),
     },
-    ("borrows", True): {"PUT": _read_borrow},
-    ("renewals", False): {"POST": lambda _id, body, _address: Renew(ids=_ids(body))},
-    ("returns", False): {"POST": lambda _id, body, _address: _read_return(body)},
+    ("borrows", True): {"PUT": _decode_borrow},
+    ("renewals", False): {"POST": lambda _id, body, _address: Renew(ids=_decode_ids(body))},
+    ("returns", False): {"POST": lambda _id, body, _address: _decode_checkin(body)},
 }
-"""The decoders, by resource and whether an id follows it, then by method."""
+"""The request decoders, keyed by ``(resource, has_id)`` and then by HTTP method."""

@@ -1,8 +1,8 @@
-"""Decide who may ask a server, and sign its replies.
+"""Request authorization and response signing.
 
-Any web page can make a browser send requests to a server, even on the loopback interface. `RequestGuard`
-refuses those, and requests that lack an access key. `ResponseSigner` proves to a client that a reply comes
-from the server that the license names.
+Any web page can make a browser send requests to a server, even on loopback. `RequestGuard` rejects
+those, as well as requests without a valid access key. `ResponseSigner` lets a client verify that a
+response comes from the licensed server.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from palserver.wire.codec import Headers, Refused, Reply
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-# Browsers let no page send a header with this prefix (Fetch standard, "forbidden request-header").
+# Web pages cannot set "Sec-" headers (see "forbidden request-header" in the Fetch standard).
 CLIENT_HEADER = b"sec-palclient"
 BORROWS_PATH = "/v1/borrows/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestGuard:
-    """The checks that a request must pass before it is served, and the signer of the replies.
+    """Checks a request's Host, Origin and access key, and holds the response signer.
 
     Attributes:
-        names: The host names of this server, as ``normalize_host`` returns them.
-        signer: Signs the replies to clients that ask for it; None for a server without a key.
-        access_keys: The `hash_access_key` of each access key; none if the server serves everybody.
+        names: This server's host names, normalized with ``normalize_host``.
+        signer: Signs responses on request. None if the server has no key.
+        access_keys: The hashes of the valid access keys. Empty if no key is required.
     """
 
     names: Collection[str] = ()
@@ -46,9 +46,10 @@ class RequestGuard:
     access_keys: Collection[bytes] = field(default=(), repr=False)
 
     def is_authorized(self, request: Request, headers: Headers) -> bool:
-        """Return whether a request needs no access key, or has a valid one.
+        """Whether a request has a valid access key or needs none.
 
-        Renewals and returns need none: their ids are secret, and a new key must cost no seat.
+        Renewals and check-ins are exempt: their IDs are secret, and key rotation must not cost
+        clients their seats.
         """
         if not self.access_keys or not isinstance(request, Checkout | Usage):
             return True
@@ -56,50 +57,50 @@ class RequestGuard:
         return scheme.lower() == b"bearer" and hash_access_key(key.strip()) in self.access_keys
 
     def check_host_and_origin(self, headers: Headers) -> None:
-        """Raise Refused for a request that is meant for another host, or comes from its pages."""
+        """Raise Refused for DNS rebinding and cross-origin requests from a browser."""
         fields = dict(headers)
         host = fields.get(b"host", b"")
         origin = fields.get(b"origin")
         if host and CLIENT_HEADER not in fields and not self._is_local_host(host.decode("latin-1")):
-            raise _foreign("Host", host)
-        # Also "null", which each page can send, and other ports of this machine.
+            raise _wrong_host_error("Host", host)
+        # This also rejects other local ports, and "null", which any page can send.
         if origin is not None and origin not in (b"http://" + host, b"https://" + host):
-            raise _foreign("Origin", origin)
+            raise _wrong_host_error("Origin", origin)
 
     def _is_local_host(self, name: str) -> bool:
-        """Return whether a host and port mean this server; a remote web page has another host."""
-        host, is_fixed = _read_host(name)
-        # Clients may leave out the domain.
+        """Whether a Host header refers to this server rather than to a third-party site."""
+        host, bypasses_dns = _parse_host_header(name)
+        # Clients may omit the domain.
         return (
-            is_fixed
+            bypasses_dns
             or host in self.names
-            or any(host == own.partition(".")[0] for own in self.names)
+            or any(host == local_name.partition(".")[0] for local_name in self.names)
         )
 
 
 def hash_access_key(key: bytes) -> bytes:
-    """Return what is compared in place of an access key, so that the time taken reveals none."""
+    """Hash an access key, so that comparisons do not leak it through timing."""
     return sha256(key).digest()
 
 
 def unauthorized_response(headers: Headers, *, is_master: bool) -> ApiResponse:
-    """Return the reply to a request that `RequestGuard.admits` does not admit."""
-    is_given = b"authorization" in dict(headers)
-    detail = "The access key is not valid." if is_given else "The server needs an access key."
-    # A client of 0.2.0 takes any server that denies for the master of its term. If two servers
-    # denied in one term, it would trust neither, and lose its seats. So a standby names term 0.
+    """Build the 401 response for a missing or invalid access key."""
+    has_key = b"authorization" in dict(headers)
+    detail = "The access key is not valid." if has_key else "The server needs an access key."
+    # A 0.2.0 client assumes that any denial comes from the master. If two servers denied it in the
+    # same term, it would trust neither and lose its seats, so a standby reports term 0.
     term = {} if is_master else {"term": 0}
     return problem_response("unauthorized", detail, **term)
 
 
-def _foreign(what: str, name: bytes) -> Refused:
-    text = name.decode("ascii", "replace")[:100]
-    return Refused(f"{what} {text!r} is not this license server.", status=403)
+def _wrong_host_error(header: str, value: bytes) -> Refused:
+    text = value.decode("ascii", "replace")[:100]
+    return Refused(f"{header} {text!r} is not this license server.", status=403)
 
 
 @lru_cache(maxsize=1_000)
-def _read_host(name: str) -> tuple[str, bool]:
-    """Return the host in a Host header, and whether no name server can redirect it."""
+def _parse_host_header(name: str) -> tuple[str, bool]:
+    """Return the host in a Host header, and whether it is immune to DNS rebinding."""
     host = name.rpartition(":")[0] if name[-1:].isdecimal() and "]:" in name else name
     host = host.strip("[]") if "[" in host else host.partition(":")[0]
     host = normalize_host(host)
@@ -110,7 +111,7 @@ def _read_host(name: str) -> tuple[str, bool]:
 
 
 def make_sign_function(key: Ed25519PrivateKey) -> Callable[[bytes], bytes]:
-    """Return ``key.sign``, or libsodium's faster way to the same signatures if it is installed."""
+    """Return ``key.sign``, or libsodium's faster equivalent if it is installed."""
     try:
         from nacl.bindings import crypto_sign, crypto_sign_BYTES, crypto_sign_seed_keypair
     except ImportError:
@@ -121,7 +122,7 @@ def make_sign_function(key: Ed25519PrivateKey) -> Callable[[bytes], bytes]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResponseSigner:
-    """Signs replies with the key of the server (docs/reference/signatures.md)."""
+    """Signs responses with the server key (see docs/reference/signatures.md)."""
 
     key: Ed25519PrivateKey
     license_text: str
@@ -139,32 +140,39 @@ class ResponseSigner:
         }.items():
             object.__setattr__(self, name, text.encode("ascii"))
 
-    def sign(self, asked: tuple[str, str, bytes], headers: Headers, reply: Reply) -> Reply:
-        """Return the reply with its signature, and with the license if the client lacks it.
+    def sign(self, request: tuple[str, str, bytes], headers: Headers, response: Reply) -> Reply:
+        """Sign a response so that the client can verify that it comes from the licensed server.
 
-        ``asked`` has the method, the path and the body of the request.
+        Only successful borrow requests and requests with a Nonce header get a signature. The
+        license is added to the body unless the client already has it.
         """
-        (method, path, content) = asked
-        fields = dict(headers)
-        if path.startswith(BORROWS_PATH) and reply.status in (200, 201):
-            # A borrower keeps the answer as evidence, so it is always signed.
+        (method, path, request_body) = request
+        request_headers = dict(headers)
+        if path.startswith(BORROWS_PATH) and response.status in (200, 201):
+            # The client stores this response as offline proof, so always include the license.
             subject = path.removeprefix(BORROWS_PATH).encode()
-            fields = {}
-        elif b"nonce" in fields:
-            request = b"\n".join((fields[b"nonce"], method.encode(), path.encode(), content))
-            subject = b"request " + sha256(request).hexdigest().encode("ascii")
+            request_headers = {}
+        elif b"nonce" in request_headers:
+            transcript = b"\n".join(
+                (request_headers[b"nonce"], method.encode(), path.encode(), request_body)
+            )
+            subject = b"request " + sha256(transcript).hexdigest().encode("ascii")
         else:
-            return reply
-        if self._license_digest not in fields.get(b"known-license", b""):
-            # Each body is a JSON object with members.
-            body = reply.body[:-1] + self._license_suffix
+            return response
+        if self._license_digest not in request_headers.get(b"known-license", b""):
+            # Replace the JSON object's closing brace to append the field without re-encoding.
+            body = response.body[:-1] + self._license_suffix
             length = b"content-length", b"%d" % len(body)
-            kept = [length if each[0] == length[0] else each for each in reply.headers]
-            reply = Reply(status=reply.status, headers=tuple(kept), body=body)
-        return self._add_signature(subject, self._license_digest, reply)
+            new_headers = [length if each[0] == length[0] else each for each in response.headers]
+            response = Reply(status=response.status, headers=tuple(new_headers), body=body)
+        return self._add_signature(subject, self._license_digest, response)
 
-    def _add_signature(self, subject: bytes, digest: bytes, reply: Reply) -> Reply:
-        head = b"palclient answer 1\n%b\n%d\n%b\n" % (subject, reply.status, digest)
-        value = b"%b.%b.%b" % (digest, self._public_key_hex, hexlify(self._sign(head + reply.body)))
-        headers = *reply.headers, (b"palclient-signature", value)
-        return Reply(status=reply.status, headers=headers, body=reply.body)
+    def _add_signature(self, subject: bytes, digest: bytes, response: Reply) -> Reply:
+        preamble = b"palclient answer 1\n%b\n%d\n%b\n" % (subject, response.status, digest)
+        value = b"%b.%b.%b" % (
+            digest,
+            self._public_key_hex,
+            hexlify(self._sign(preamble + response.body)),
+        )
+        headers = *response.headers, (b"palclient-signature", value)
+        return Reply(status=response.status, headers=headers, body=response.body)

@@ -1,1 +1,10 @@
-"""Monitors that warn about configuration changes and previous servers."""
+"""Monitors that warn about configuration changes and previous servers.
+
+The `AdminCommandHandler` owns them, and each publishes to `ServerNode.alerts_by_source`.
+
+    config_files.py      changes on disk that have not been applied yet
+    change_warnings.py   harmful changes that a restart or reread has applied
+    reread_warnings.py   current holders who would now be denied, and changed publisher keys
+    previous_servers.py  split-brain protection against the servers of an earlier license
+    state_inspection.py  identify those servers, even in an older release's state directory
+"""

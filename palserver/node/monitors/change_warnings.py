@@ -1,4 +1,4 @@
-"""Judge the files of a start as a reread would, and keep the warnings about changed files."""
+"""Warn about harmful configuration changes, including those made while the server was stopped."""
 
 from __future__ import annotations
 
@@ -14,97 +14,118 @@ from palserver.node.node import ServerNode
 log = logging.getLogger("palserver")
 
 
-class ChangeWarnings:
-    """Keeps `ConfigHistory` up to date for a running server, and publishes its warnings.
+class ConfigChangeMonitor:
+    """Keeps a running server's `ConfigHistory` up to date and publishes its warnings.
 
-    The files of a start are noted as served only when the server is master or standby. Before that
-    it does not know the held seats; and files with which it never gets that far were never served.
+    The startup configuration is recorded only once the server is master or standby. Until then, the
+    held seats are unknown, and the configuration has never been in service.
     """
 
     def __init__(self, node: ServerNode) -> None:
         self._node = node
-        self._memory = ConfigHistory(node.settings.state_dir)
-        last = self._memory.last
-        self._before_start = last and last._replace(until_s=self._node.license_time_s())
-        self._noted: ConfigSummary | None = None
-        self._names_at_start = ""
+        self._history = ConfigHistory(node.settings.state_dir)
+        last = self._history.last
+        self._previous_run = last and last._replace(until_s=self._node.license_time_s())
+        self._recorded_config: ConfigSummary | None = None
+        self._startup_server_names = ""
 
-    def use(self) -> ClientUsage:
-        """Return how the server is used now."""
+    def _current_usage(self) -> ClientUsage:
+        """Summarize the current checkouts and connections."""
         return ClientUsage(
             summarize_checkouts(self._node.held_checkouts()),
             self._node.plaintext_clients.has_connections,
         )
 
     def recent_triad(self) -> str:
-        """Return the names of the triad in which this server has lately served; empty if none."""
-        return self._memory.recent_triad(self._node.license_time_s())
+        """Return the server names of the triad that this server recently belonged to, if any."""
+        return self._history.recent_triad(self._node.license_time_s())
 
-    def refresh(self, served: ConfigSummary) -> bool:
-        """Bring the warnings up to date for the files in force.
+    def refresh(self, config: ConfigSummary) -> bool:
+        """Record the active configuration, and publish alerts about harmful changes to it.
 
-        Returns True once after a start whose license or options differ from those of the last run.
+        Returns True once after startup if the license or options differ from the previous run's.
         """
         node = self._node
-        self._names_at_start = self._names_at_start or served.servers
-        has_new_rules = False
-        if self._noted is None and node.state() in {"master", "standby"}:
-            has_new_rules = self._judge_start(served)
-        elif self._noted is not None and self._noted is not served:
-            self._note(None, served)
-        served = self._with_real_name(served)
-        alerts = self._memory.alerts(
-            self._before_start, served, node.settings, self._node.license_time_s()
+        self._startup_server_names = self._startup_server_names or config.servers
+        rules_changed = False
+        # Startup changes can be assessed only once the server is up and knows the checkouts.
+        if self._recorded_config is None and node.state() in {"master", "standby"}:
+            rules_changed = self._assess_startup_changes(config)
+        elif self._recorded_config is not None and self._recorded_config is not config:
+            self._record(None, config)
+        config = self._with_bound_address(config)
+        alerts = self._history.alerts(
+            self._previous_run, config, node.settings, self._node.license_time_s()
         )
         if node.suspension_reason:
-            # A forced reread would also end the wait, and seats would be granted twice.
-            alerts = [replace(e, text=e.text.removesuffix(f" {DISMISS_ADVICE}")) for e in alerts]
+            # Do not suggest a forced reload: it would also lift the split-brain protection.
+            alerts = [
+                replace(alert, text=alert.text.removesuffix(f" {DISMISS_ADVICE}"))
+                for alert in alerts
+            ]
         node.alerts_by_source["change"] = alerts
-        return has_new_rules
+        return rules_changed
 
-    def adopt(self, before: ConfigSummary, served: ConfigSummary, *, is_forced: bool) -> None:
-        """Note that a reread has put other files in force. Call `refresh` next."""
-        before = self._with_real_name(before)
-        if is_forced:
-            self._memory.unconfirmed = []
-            self._before_start = None
-            self._note(None, served)
-        elif self._noted is not None:
-            self._note(ConfigSnapshot(before, ClientUsage(), self._node.license_time_s()), served)
-        elif self._before_start is None:
-            self._before_start = ConfigSnapshot(before, ClientUsage(), self._node.license_time_s())
+    def on_reread(self, previous: ConfigSummary, config: ConfigSummary, *, force: bool) -> None:
+        """Record a configuration reload in the history. Call `refresh` afterward.
+
+        The ``previous`` configuration is kept as the baseline for warnings about the change.
+        ``force`` dismisses all such warnings.
+        """
+        previous = self._with_bound_address(previous)
+        if force:
+            self._history.unconfirmed = []
+            self._previous_run = None
+            self._record(None, config)
+        elif self._recorded_config is not None:
+            self._record(
+                ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s()), config
+            )
+        elif self._previous_run is None:
+            # The server is still starting, so leave the comparison to the startup check.
+            self._previous_run = ConfigSnapshot(
+                previous, ClientUsage(), self._node.license_time_s()
+            )
 
     def note_stop(self) -> None:
-        """Store what is held, for ``check`` while the server is stopped, and for the next start."""
-        if self._noted is not None:
-            served = self._with_real_name(self._noted)
-            self._memory.record(None, served, self.use(), self._node.license_time_s())
+        """Save the current checkouts for the next startup and for an offline ``check``."""
+        if self._recorded_config is not None:
+            config = self._with_bound_address(self._recorded_config)
+            self._history.record(None, config, self._current_usage(), self._node.license_time_s())
 
-    def _judge_start(self, served: ConfigSummary) -> bool:
-        before, self._before_start = self._before_start, None
-        if before is None:
-            self._note(None, served)
+    def _assess_startup_changes(self, config: ConfigSummary) -> bool:
+        """Log and record how the configuration has changed since the previous run.
+
+        Returns whether the access rules or license terms changed.
+        """
+        previous, self._previous_run = self._previous_run, None
+        if previous is None:
+            self._record(None, config)
             return False
-        # Programs may have lost their seats to the new files already, so those of the stop count.
-        held = {each[:2]: each for each in (*before.usage.held, *self.use().held)}
-        before = before._replace(usage=before.usage._replace(held=[*held.values()]))
-        found = assess_change(
-            before.config, served, before.usage, PreviousServerGroups(), self._node.license_time_s()
+        # Include the checkouts from the last shutdown, which the change may already have revoked.
+        held = {entry[:2]: entry for entry in (*previous.usage.held, *self._current_usage().held)}
+        previous = previous._replace(usage=previous.usage._replace(held=[*held.values()]))
+        impact = assess_change(
+            previous.config,
+            config,
+            previous.usage,
+            PreviousServerGroups(),
+            self._node.license_time_s(),
         )
-        for change in found.changes:
+        for change in impact.changes:
             log.info("Changed since the last run: %s", change)
-        for problem in found.problems:
-            log.warning("A reread would have refused this: %s", problem)
-        self._note(before, served)
-        return ([*before.config.rules], before.config.terms) != (served.rules, served.terms)
+        for problem in impact.problems:
+            log.warning("A reread would have rejected this change: %s", problem)
+        self._record(previous, config)
+        return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
 
-    def _note(self, change: ConfigSnapshot | None, served: ConfigSummary) -> None:
-        self._noted = served
-        self._memory.record(
-            change, self._with_real_name(served), ClientUsage(), self._node.license_time_s()
+    def _record(self, previous: ConfigSnapshot | None, config: ConfigSummary) -> None:
+        self._recorded_config = config
+        self._history.record(
+            previous, self._with_bound_address(config), ClientUsage(), self._node.license_time_s()
         )
 
-    def _with_real_name(self, served: ConfigSummary) -> ConfigSummary:
-        """Undo a new host or port that a single server has reread. Only its restart applies it."""
+    def _with_bound_address(self, config: ConfigSummary) -> ConfigSummary:
+        """Restore a standalone server's startup address, since changing it requires a restart."""
         is_triad = self._node.files.license.is_triad
-        return served if is_triad else replace(served, servers=self._names_at_start)
+        return config if is_triad else replace(config, servers=self._startup_server_names)

@@ -1,4 +1,4 @@
-"""Warn while the files on disk would not start the server that runs now."""
+"""Warn when the configuration on disk differs from the one that the server is running."""
 
 from __future__ import annotations
 
@@ -33,237 +33,270 @@ from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.timing import NEVER
 from palserver.node.node import ServerNode
 
-RETRY_S = 30.0
-"""How often unusable files are read though they look the same: the cause may be elsewhere."""
+RETRY_INTERVAL_S = 30.0
+"""How often to retry unusable files that appear unchanged, since the cause may be external."""
 
 GRACE_S = 10.0
-"""How long a harmless change may wait for its reread without a warning."""
+"""How long a harmless change can remain unapplied before it triggers a warning."""
 
 log = logging.getLogger("palserver")
 
 
-class DiskWatch:
-    """Compares a server's files on disk with those in force, and keeps the warnings about that.
+class ConfigFileMonitor:
+    """Compares the files on disk with the active configuration, and publishes alerts.
 
-    Otherwise a bad edit would show only at the next restart. Make one call at a time.
+    Without this, a bad edit would go unnoticed until the next restart. Calls must not overlap.
 
     Attributes:
-        plan: What a reread and a restart would put in force, as of the last `read`.
-        found: What the server would serve after that reread.
-        notes: What the files of the last `read` would warn of, beyond their own alerts.
+        plan: What a reread and a restart would apply, as of the last `read`.
+        found: A summary of the configuration that this reread would apply.
+        disk_alerts: The warnings from the last `read`, apart from the files' own alerts.
     """
 
-    def __init__(self, node: ServerNode, read: FileLoader) -> None:
+    def __init__(self, node: ServerNode, loader: FileLoader) -> None:
+        """Start watching for differences between the active config files and those on disk."""
         self._node = node
-        self._read = read
-        self._place = get_listen_endpoint(node.files.server, node.settings.listen)
-        self._memory = OptionsFileTracker(node.settings.state_dir)
-        self._seen: object = None
+        self._loader = loader
+        self._startup_endpoint = get_listen_endpoint(node.files.server, node.settings.listen)
+        self._options_tracker = OptionsFileTracker(node.settings.state_dir)
+        # The files are read again when their fingerprint changes or a retry is due.
+        self._last_fingerprint: object = None
         self._retry_at = NEVER
-        self._etcd_member = node.files.etcd_member
-        self._listen_fault = ""
-        self._unread = ""
-        self._unread_since = NEVER
+        self._etcd_settings = node.files.etcd_member
+        # The results of the latest read. At startup, the files on disk are the active ones.
+        self._listen_error = ""
+        self._unapplied_changes = ""
+        self._unapplied_since = NEVER
         self._alerts: list[Alert] = []
         self.plan = RereadPlan(node.files, node.files, {}, {})
-        self.notes: list[Alert] = []
+        self.disk_alerts: list[Alert] = []
         self.found = ConfigSummary.from_files(node.files)
-        self._served: tuple[LoadedFiles, ConfigSummary]
-        self.adopt(node.files)
+        self._summary_cache: tuple[LoadedFiles, ConfigSummary]
+        self.on_applied(node.files)
 
     @property
     def served(self) -> ConfigSummary:
-        """What the files in force serve."""
-        if self._served[0] is not self._node.files:
-            self._served = self._node.files, ConfigSummary.from_files(self._node.files)
-        return self._served[1]
+        """A summary of the active configuration."""
+        if self._summary_cache[0] is not self._node.files:
+            self._summary_cache = self._node.files, ConfigSummary.from_files(self._node.files)
+        return self._summary_cache[1]
 
-    def adopt(self, files: LoadedFiles, *, is_forced: bool = False) -> None:
-        """Note that the files of the last `read` are in force."""
-        self._served = (files, self.found)
-        self._coming_lines = files.schedule
-        # The member learns the hosts of new keys without a restart of the server.
-        self._etcd_member = {**files.etcd_member, **self._etcd_member}
-        self._memory.record(files, force=is_forced)
+    def on_applied(self, files: LoadedFiles, *, force: bool = False) -> None:
+        """Make the most recently read files the baseline for detecting changes on disk."""
+        self._summary_cache = (files, self.found)
+        self._license_schedule = files.schedule
+        # Added etcd entries take effect without a restart, whereas changed ones do not.
+        self._etcd_settings = {**files.etcd_member, **self._etcd_settings}
+        self._options_tracker.record(files, force=force)
         save_license_paths(self._node.settings.state_dir, files.license_paths)
-        self._lost = list(self._memory.alerts(files))
-        self._publish(self._check_next_start(self.plan))
+        self._missing_options_alerts = list(self._options_tracker.alerts(files))
+        self._publish_alerts(self._check_restart_effects(self.plan))
 
     async def look(self) -> None:
-        """Read the files if they have changed."""
+        """Read the files if they have changed, and refresh the alerts."""
         is_due = clock.elapsed_s() >= self._retry_at
-        has_changed = await self._fingerprint() != self._seen
-        if has_changed or is_due or self._node.files.schedule is not self._coming_lines:
+        has_changed = await self._fingerprint() != self._last_fingerprint
+        if has_changed or is_due or self._node.files.schedule is not self._license_schedule:
             with suppress(PalError):
                 await self.read()
-        self._publish(self._alerts, self._unread)
+        self._publish_alerts(self._alerts, self._unapplied_changes)
 
     async def _fingerprint(self) -> object:
         return await asyncio.to_thread(fingerprint_files, self._node.files, self.plan.after_restart)
 
     async def read(self) -> LoadedFiles:
-        """Return the files on disk, without putting them in force. Raises PalError."""
+        """Load and validate the files on disk and update the alerts, without applying anything.
+
+        Raises PalError if the files are unusable.
+        """
         node = self._node
-        self._seen = await self._fingerprint()
-        self._retry_at = clock.elapsed_s() + RETRY_S
-        self._coming_lines = node.files.schedule
+        self._last_fingerprint = await self._fingerprint()
+        self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
+        self._license_schedule = node.files.schedule
         try:
-            self.plan, self.found = await asyncio.to_thread(self._load, self._read)
+            self.plan, self.found = await asyncio.to_thread(self._load_plan, self._loader)
             files = self.plan.after_reread
-            _check_place(node.files, files)
-            self._listen_fault = await asyncio.to_thread(self._try_next_address, self.plan)
+            _reject_topology_change(node.files, files)
+            self._listen_error = await asyncio.to_thread(self._check_listen_address, self.plan)
         except PalError as error:
-            self._publish([_unfit(format_public_error(error, self.plan.after_restart.settings))])
+            self._publish_alerts(
+                [
+                    _unsafe_restart_alert(
+                        format_public_error(error, self.plan.after_restart.settings)
+                    )
+                ]
+            )
             raise
         self._retry_at = NEVER
-        self.notes = self._list_notes(self.plan)
-        use = ClientUsage(assume_all_in_use(self.served))
+        self.disk_alerts = self._collect_alerts(self.plan)
+        usage = ClientUsage(assume_all_in_use(self.served))
         wall_s = self._node.license_time_s()
         changes, problems, *_ = assess_change(
-            self.served, self.found, use, PreviousServerGroups(), wall_s
+            self.served, self.found, usage, PreviousServerGroups(), wall_s
         )
-        if shrunk := list_reduced_features(self.served, self.found, wall_s):
-            problems.append(f"They have fewer seats of {abbreviate_names(shrunk)}.")
-        causes = [strip_directories(each, node.settings) for each in problems[:1]]
-        unread = ", ".join([*["the files"] * bool(changes), *self.plan.live_changes])
-        self._publish([*self.notes, *map(_unfit, causes)], "" if problems else unread)
+        if reduced := list_reduced_features(self.served, self.found, wall_s):
+            problems.append(f"They provide fewer seats for {abbreviate_names(reduced)}.")
+        causes = [strip_directories(problem, node.settings) for problem in problems[:1]]
+        unapplied = ", ".join([*["the files"] * bool(changes), *self.plan.live_changes])
+        self._publish_alerts(
+            [*self.disk_alerts, *map(_unsafe_restart_alert, causes)], "" if problems else unapplied
+        )
         if files.load_error:
             raise files.load_error
         return files
 
-    async def try_flags(
-        self, flags: Sequence[str], read: FileLoader
+    async def dry_run(
+        self, flags: Sequence[str], loader: FileLoader
     ) -> tuple[RereadPlan, ConfigSummary, list[Alert]]:
-        """Return the ``plan``, ``found`` and ``notes`` of a `read` with further flags.
+        """Load the files with extra command-line flags, without changing any state.
 
-        It changes nothing. Raises PalError.
+        Returns the reload plan, a config summary and any alerts. Raises PalError if unusable.
         """
-        plan, found = await asyncio.to_thread(self._load, read, flags)
+        plan, summary = await asyncio.to_thread(self._load_plan, loader, flags)
+        # A change to the etcd settings already requires a restart, so the topology may change too.
         if "with-etcd" not in plan.pending_restart and "etcd" not in plan.pending_restart:
-            _check_place(self._node.files, plan.after_reread)
+            _reject_topology_change(self._node.files, plan.after_reread)
         if plan.after_reread.load_error:
             raise plan.after_reread.load_error
-        notes = self._list_notes(plan)
+        alerts = self._collect_alerts(plan)
         config = plan.after_restart.settings.config
         if config != self._node.settings.config:
             text = (
-                f"The running server does not read {config}, nor would it after a restart. Start it"
-                " with this --config, or give that to `palserver service --install`."
+                f"The running server does not use {config}, and will not after a restart. Pass"
+                " this file with --config when starting the server or running `palserver service"
+                " --install`."
             )
-            notes.append(Alert(kind="flags", text=text))
-        return plan, found, notes
+            alerts.append(Alert(kind="flags", text=text))
+        return plan, summary, alerts
 
-    def _load(
-        self, read: FileLoader, flags: Sequence[str] = ()
+    def _load_plan(
+        self, loader: FileLoader, flags: Sequence[str] = ()
     ) -> tuple[RereadPlan, ConfigSummary]:
+        """Load the files into a reload plan and config summary. Any failure becomes a PalError."""
         try:
-            plan = plan_reread(self._node.files, read, flags)
+            plan = plan_reread(self._node.files, loader, flags)
             return plan, ConfigSummary.from_files(plan.after_reread)
         except PalError:
             raise
         except Exception as error:
-            # Whatever somebody has put on the disk must not end a server that runs.
-            log.exception("The files cannot be read.")
-            what = f"The files cannot be read: {type(error).__name__}."
-            raise ConfigError(what, advice="See the server's log.") from error
+            # A malformed file must never crash a running server.
+            log.exception("Cannot read the configuration files.")
+            message = f"Cannot read the configuration files: {type(error).__name__}."
+            raise ConfigError(message, advice="See the server's log.") from error
 
-    def _try_next_address(self, plan: RereadPlan) -> str:
-        """Return why the next start could not listen on the host of a changed SERVER line. Blocks.
+    def _check_listen_address(self, plan: RereadPlan) -> str:
+        """Return why the server could not listen on a changed host after a restart, or "". Blocks.
 
-        Releases accept such a line in a reread. A wrong ``listen`` in the settings file raises
-        ConfigError instead. No port is tried, since a `check` may be trying it at this moment.
+        A bad host in the license is only reported, for compatibility with earlier releases, but a
+        bad ``listen`` setting raises ConfigError. The port is not tested, because a concurrent
+        ``check`` command may be binding it.
         """
         settings = plan.after_restart.settings
         try:
             host, _ = get_listen_endpoint(plan.after_restart.server, settings.listen)
-            if host != self._place[0]:
+            if host != self._startup_endpoint[0]:
                 resolve_listen_addresses(plan.after_restart.server, settings.listen)
         except ConfigError as error:
             if settings.config and settings.listen and "listen" in plan.pending_restart:
-                form = replace_flags_with_ini_keys(error.advice, settings)
-                advice = f"Correct the setting listen in {settings.config}. {form}"
+                hint = replace_flags_with_ini_keys(error.advice, settings)
+                advice = f"Correct the listen setting in {settings.config}. {hint}"
                 raise ConfigError(error.message, advice=advice) from error
-            return f"The next start would fail. {error.message} {error.advice}"
+            return f"The server would fail to restart. {error.message} {error.advice}"
         return ""
 
-    def _list_notes(self, plan: RereadPlan) -> list[Alert]:
-        return [*self._check_next_start(plan), *self._memory.alerts(plan.after_reread)]
+    def _collect_alerts(self, plan: RereadPlan) -> list[Alert]:
+        return [
+            *self._check_restart_effects(plan),
+            *self._options_tracker.alerts(plan.after_reread),
+        ]
 
-    def _check_next_start(self, plan: RereadPlan) -> list[Alert]:
-        """Return a warning for each change that only a restart applies, or that would fail it."""
+    def _check_restart_effects(self, plan: RereadPlan) -> list[Alert]:
+        """Return an alert for each change that requires a restart or would make one fail."""
         files = plan.after_restart
         settings = plan.after_restart.settings
         texts = []
-        if self._listen_fault and plan is self.plan:
-            texts.append(self._listen_fault)
+        if self._listen_error and plan is self.plan:
+            texts.append(self._listen_error)
         elif (
-            place := get_listen_endpoint(files.server, self._node.settings.listen)
-        ) != self._place:
+            endpoint := get_listen_endpoint(files.server, self._node.settings.listen)
+        ) != self._startup_endpoint:
             texts.append(
-                f"The new host or port of the SERVER line, {place[1] or ''}@{place[0]}, applies"
-                " after a restart. Change the clients' SERVERNAME then, or write the old one back."
+                f"The SERVER line's new address, {endpoint[1] or ''}@{endpoint[0]}, takes effect"
+                " after a restart. Update SERVERNAME on the clients at that time, or restore the"
+                " old address."
             )
         if settings.node not in {None, files.role.value}:
-            texts.append(f"The next start of this server needs --node {files.role.value}.")
+            texts.append(f"Use --node {files.role.value} the next time you start this server.")
         if plan.pending_restart:
             texts.append(
-                f"These settings wait for a restart: {', '.join(plan.pending_restart)}. Restart the server,"
-                " or change them back."
+                f"Changes to these settings require a restart: {', '.join(plan.pending_restart)}."
+                " Restart the server or revert the changes."
             )
         if "state-dir" in plan.pending_restart:
             texts.append(
-                "The seats and the history do not follow to the new state-dir. To keep them, stop"
-                " the server and move the folder before the next start. For a service, then repeat"
-                " `palserver service --install`."
+                "Seats and usage history are not moved to the new state-dir automatically. To"
+                " keep them, stop the server and move the directory before starting it again. If"
+                " it runs as a service, also rerun `palserver service --install`."
             )
-        if any(self._etcd_member.get(k, v) != v for k, v in plan.after_reread.etcd_member.items()):
+        if any(
+            self._etcd_settings.get(k, v) != v for k, v in plan.after_reread.etcd_member.items()
+        ):
             texts.append(
-                "This server's member of etcd gets the new hosts or HEARTBEAT_INTERVAL of the"
-                " SERVER lines at a restart. When all three servers run, restart one at a time."
+                "The hosts or HEARTBEAT_INTERVAL in the SERVER lines have changed, and the local"
+                " etcd member needs a restart to apply them. Once all three servers are running,"
+                " restart them one at a time."
             )
         alerts = [Alert(kind="files", text=text) for text in texts]
         return [*alerts, *lint_state_dir(settings), *load_error_alerts(files, settings)]
 
-    def _publish(self, alerts: list[Alert], unread: str = "") -> None:
-        """Set the notices. ``unread`` names what has changed on disk without harm."""
+    def _publish_alerts(self, alerts: list[Alert], unapplied: str = "") -> None:
+        """Publish the alerts about the files on disk.
+
+        ``unapplied`` describes harmless changes that have not been reloaded. They trigger a
+        reminder only after a grace period, so that a normal edit and reload causes no warning.
+        """
         now = clock.elapsed_s()
         self._alerts = alerts
-        self._unread = unread
-        self._unread_since = min(self._unread_since, now) if unread else NEVER
-        if now >= self._unread_since + GRACE_S:
+        self._unapplied_changes = unapplied
+        self._unapplied_since = min(self._unapplied_since, now) if unapplied else NEVER
+        if now >= self._unapplied_since + GRACE_S:
             text = (
-                f"A change on disk is not in force, but would be after a restart: {unread}."
-                " `palserver check` shows it. Run `palserver reread`, or undo it."
+                f"Changes to {unapplied} have not been applied, but will take effect at the next"
+                " restart. Review them with `palserver check`, then run `palserver reread` or"
+                " revert them."
             )
             alerts = [*alerts, Alert(kind="files", text=text)]
-        self._node.alerts_by_source["files"] = list(dict.fromkeys([*self._lost, *alerts]))
+        self._node.alerts_by_source["files"] = list(
+            dict.fromkeys([*self._missing_options_alerts, *alerts])
+        )
 
 
-def _unfit(cause: str) -> Alert:
-    """Return the warning that the files on disk are unusable or harmful, for this cause."""
+def _unsafe_restart_alert(cause: str) -> Alert:
+    """Build the alert for files on disk that are unusable or harmful."""
     text = (
-        f"The files on disk would not start the same server. {cause} The old files are still in"
-        " force; `palserver reread` has the details."
+        f"Restarting with the files now on disk could disrupt service. {cause} The previous"
+        " configuration is still active. Run `palserver reread` for details."
     )
     return Alert(kind="files", text=text)
 
 
-def _check_place(old: LoadedFiles, new: LoadedFiles) -> None:
-    """Raise ConfigError for a change of the triad that a running server cannot follow."""
+def _reject_topology_change(old: LoadedFiles, new: LoadedFiles) -> None:
+    """Raise ConfigError if a change to the cluster layout or etcd certificates needs a restart."""
     has_moved = get_endpoint(old.server) != get_endpoint(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
-            f"{new.license.path} changes the number of servers, or the line of this one.",
-            advice="Restart the server for that. Before, see what `palserver check` says.",
+            f"{new.license.path} changes the number of servers or this server's SERVER line.",
+            advice="Run `palserver check`, then restart the server to apply the change.",
         )
+    # etcd_keys is set when etcd is secured with the server keys instead of certificate files.
     if old.etcd_keys and not new.etcd_keys:
         raise ConfigError(
-            "There are certificate files for etcd now, but this server runs without them.",
-            advice="To use them, give each server its files, and restart all three.",
+            "Found etcd certificate files, but this server was started without them.",
+            advice="To use them, install the files on all three servers and restart each one.",
         )
     if new.etcd_keys and not old.etcd_keys:
         raise ConfigError(
-            "The certificate files for etcd, with which this server runs, are missing.",
-            advice="Put them back. To do without them, remove them on all three servers, and"
-            " restart all three.",
+            "The etcd certificate files that this server was started with are missing.",
+            advice="Restore the files. To stop using them instead, remove them from all three"
+            " servers and restart each one.",
         )

@@ -1,6 +1,7 @@
-"""Keep asking the former servers of a state folder, and wait or warn while they serve.
+"""Split-brain protection: probe an earlier license's servers, and wait or warn while they run.
 
-`site.former_servers` has the rules, and `site.server_memory` says which servers are asked.
+The rules are in `config.split_brain.startup_gate`. `config.split_brain.server_history` determines
+which servers to probe.
 """
 
 from __future__ import annotations
@@ -35,188 +36,203 @@ from palserver.node.monitors.state_inspection import recall_servers
 from palserver.node.node import ServerNode
 from palserver.store.seat_file import MAX_CLOCK_TERM
 
-ASK_S = 1.0
-ASK_RARELY_S = 10.0
-"""The pause between two questions once no former server has been seen for an hour."""
+PROBE_INTERVAL_S = 1.0
+IDLE_PROBE_INTERVAL_S = 10.0
+"""Used once no previous server has been seen for an hour."""
 
 FORCE_IGNORED = (
-    "--force does not end the wait: the license of the other triad names this server, so both have"
-    " the same seats."
+    "--force cannot skip this wait. The other triad's license lists this server, so both would"
+    " grant the same seats."
 )
 
 log = logging.getLogger("palserver")
 
 
-class FormerWatch:
-    """Holds a server back from its start until the former servers that it awaits were asked.
+class PreviousServerMonitor:
+    """Keeps a starting server suspended while its previous servers may still grant the same seats.
 
     Attributes:
-        memory: What the state folder remembers.
-        has_asked: Set when it is known whether the server may begin.
+        memory: The `ServerHistory` that is saved in the state directory.
+        first_probe_done: Set once it is known whether the server may start serving.
     """
 
-    def __init__(self, node: ServerNode, memory: ServerHistory) -> None:
+    def __init__(self, node: ServerNode, history: ServerHistory) -> None:
+        """Monitor the servers of earlier licenses, so that no seat is granted by two servers.
+
+        If any of them must stop first (``history.awaited``), the node starts out suspended.
+        """
         self._node = node
-        self._hold = StartupGate(memory, clock.elapsed_s())
-        self._seen_at = clock.elapsed_s()
-        self._answers: Sequence[ServerStatus] = ()
+        self._gate = StartupGate(history, clock.elapsed_s())
+        self._last_seen_at = clock.elapsed_s()
+        self._statuses: Sequence[ServerStatus] = ()
         self.memory = ServerHistory()
-        self._overtaken: dict[str, int] = {}
-        self.has_asked = asyncio.Event()
-        self._remember(memory)
-        node.on_state_change = self._note_state
-        if memory.awaited:
-            names = abbreviate_names(sorted(memory.awaited))
-            node.set_suspension(
-                f"This server first asks whether its seats are still served by {names}."
-            )
+        # By address, the run of each server for which this one has already raised its term.
+        self._superseded_incarnations: dict[str, int] = {}
+        self.first_probe_done = asyncio.Event()
+        self._save_history(history)
+        node.on_state_change = self._on_state_change
+        if history.awaited:
+            names = abbreviate_names(sorted(history.awaited))
+            node.set_suspension(f"Checking whether these seats are still being served by {names}.")
         else:
-            self.has_asked.set()
+            self.first_probe_done.set()
 
     async def watch(self) -> None:
-        """Ask again and again, until cancelled."""
+        """Probe periodically until canceled."""
         while True:
             await self.look()
-            is_quiet = self.memory.former and clock.elapsed_s() > self._seen_at + HOUR_S
-            await asyncio.sleep(ASK_RARELY_S if is_quiet else ASK_S)
+            is_idle = self.memory.former and clock.elapsed_s() > self._last_seen_at + HOUR_S
+            await asyncio.sleep(IDLE_PROBE_INTERVAL_S if is_idle else PROBE_INTERVAL_S)
 
     async def look(self) -> None:
-        """Ask once, and act on the answers."""
-        # The triad must go beyond this term also after a restart, or running programs refuse it.
+        """Probe the previous servers once and handle their responses."""
+        # Persist this term: clients reject the triad unless it exceeds it, even after a restart.
         if (term := self._node.store.view().standalone_term) > self.memory.term:
-            self._remember(replace(self.memory, term=term))
+            self._save_history(replace(self.memory, term=term))
         if self.memory.former:
-            self._follow(await _ask_former(self.memory, self._node.files))
+            self._handle_statuses(await _probe_previous_servers(self.memory, self._node.files))
 
-    async def try_files(self, files: LoadedFiles, *, asks_again: bool) -> PreviousServerGroups:
-        """Return what the former servers would mean for this server with other files.
+    async def preview(self, files: LoadedFiles, *, probe_again: bool) -> PreviousServerGroups:
+        """Classify the previous servers as if ``files`` were active.
 
-        Unless it ``asks_again``, the latest answers are used if the same servers would be asked.
+        Uses cached statuses if the set of servers is unchanged, unless ``probe_again`` is set.
         """
-        memory = self._with_files(files)
-        is_known = memory.former.keys() == self.memory.former.keys() and not asks_again
-        answers = self._answers if is_known else await _ask_former(memory, files)
-        return classify_previous_servers(self._own_status(files), memory, answers)
+        history = self._history_with_files(files)
+        use_cache = history.former.keys() == self.memory.former.keys() and not probe_again
+        statuses = self._statuses if use_cache else await _probe_previous_servers(history, files)
+        return classify_previous_servers(self._local_status(files), history, statuses)
 
-    def adopt(self, files: LoadedFiles, *, is_forced: bool) -> list[str]:
-        """Note that a reread has put these files in force, and return any warning for its result.
+    def on_reread(self, files: LoadedFiles, *, force: bool) -> list[str]:
+        """Update split-brain protection after a config reload, and return any warnings.
 
-        With ``is_forced``, the administrator says that the servers for which this one holds back
-        have licenses of their own. That cannot be true of a triad whose license names this server.
-        It also dismisses the warning about former servers that serve beside this one.
+        With ``force``, the administrator asserts that the other running servers are licensed
+        separately. This dismisses the warnings about them and stops waiting for them, except for
+        members of a cluster whose license lists this server.
         """
-        memory = self._with_files(files)
-        if memory.lines != self.memory.lines:
-            self._seen_at = clock.elapsed_s()
+        history = self._history_with_files(files)
+        if history.lines != self.memory.lines:
+            self._last_seen_at = clock.elapsed_s()
         warnings = []
-        if is_forced:
-            for each in self._hold.previous_servers.competing:
-                log.warning("Forced: the warning about %s is dismissed.", each.node)
-                memory = replace(memory, dismissed=memory.dismissed | {each.address})
-        if is_forced and (held := self._hold.blocked_by):
-            own = [each for each in held if not is_in_triad_with_local_server(memory, each)]
-            for each in own:
-                log.warning("Forced: %s counts as a server with a license of its own.", each.node)
-            memory = memory.without_servers([each.address for each in own])
-            if len(own) < len(held):
+        if force:
+            for server in self._gate.previous_servers.competing:
+                log.warning("Forced: dismissed the warning about %s.", server.node)
+                history = replace(history, dismissed=history.dismissed | {server.address})
+        if force and (blockers := self._gate.blocked_by):
+            independent = [
+                server for server in blockers if not is_in_triad_with_local_server(history, server)
+            ]
+            for server in independent:
+                log.warning("Forced: treating %s as a separately licensed server.", server.node)
+            history = history.without_servers([server.address for server in independent])
+            if len(independent) < len(blockers):
                 log.warning("%s", FORCE_IGNORED)
                 warnings.append(FORCE_IGNORED)
-        self._remember(memory)
-        if self.has_asked.is_set():
-            self._follow(self._answers)
+        self._save_history(history)
+        if self.first_probe_done.is_set():
+            self._handle_statuses(self._statuses)
         return warnings
 
-    def _with_files(self, files: LoadedFiles) -> ServerHistory:
+    def _history_with_files(self, files: LoadedFiles) -> ServerHistory:
         lines = list_server_identities(files.license.servers, files.server)
-        # A reread does not move the server to the new host or port of its own line.
+        # The first entry is the local server, whose address does not change until a restart.
         lines[0] = lines[0]._replace(address=self.memory.lines[0].address)
-        memory = self.memory.with_current_servers(lines, clock.wall_s())
+        history = self.memory.with_current_servers(lines, clock.wall_s())
         view = self._node.store.view()
-        has_changed = memory is not self.memory
-        return replace(memory, cluster=view.cluster) if has_changed and view.term else memory
+        has_changed = history is not self.memory
+        return replace(history, cluster=view.cluster) if has_changed and view.term else history
 
-    def _own_status(self, files: LoadedFiles) -> ServerStatus:
+    def _local_status(self, files: LoadedFiles) -> ServerStatus:
         node = self._node
         return replace(
-            _status_of(files),
+            _status_from_files(files),
             node=node.name.lower(),
             incarnation=node.incarnation,
             cluster=node.store.view().cluster,
         )
 
-    def _note_state(self) -> None:
-        """End all waits as soon as this server is in production, before it grants a seat."""
+    def _on_state_change(self) -> None:
+        """Clear all waits as soon as this server is master or standby, before it grants a seat."""
         if self.memory.awaited and self._node.is_in_production():
-            self._remember(self.memory.with_waits_cleared())
-            self._follow(self._answers)
+            self._save_history(self.memory.with_waits_cleared())
+            self._handle_statuses(self._statuses)
 
-    def _follow(self, answers: Sequence[ServerStatus]) -> None:
+    def _handle_statuses(self, statuses: Sequence[ServerStatus]) -> None:
+        """Act on probe results from the servers of earlier licenses, to prevent split-brain.
+
+        Suspends this server while it must wait for one of them, and otherwise only warns.
+        """
         node = self._node
-        # A reread may have changed the former servers while they were asked.
-        self._answers = [each for each in answers if each.address in self.memory.former]
-        own = self._own_status(node.files)
-        memory = self._hold.update(own, self.memory, self._answers, clock.elapsed_s())
-        others = self._hold.previous_servers
-        running = others.running
-        memory = memory.with_last_seen([each.address for each in running], clock.wall_s())
-        newer = [each for each in running if memory.term < each.term <= 2 * MAX_CLOCK_TERM]
-        self._remember(replace(memory, term=max([memory.term, *(each.term for each in newer)])))
-        for each in newer:
-            self._overtake(each)
+        # Ignore servers that a reload dropped from the list while the probe was in flight.
+        self._statuses = [server for server in statuses if server.address in self.memory.former]
+        local = self._local_status(node.files)
+        history = self._gate.update(local, self.memory, self._statuses, clock.elapsed_s())
+        groups = self._gate.previous_servers
+        running = groups.running
+        history = history.with_last_seen([server.address for server in running], clock.wall_s())
+        # Track their highest plausible election term, because clients reject a lower one.
+        newer = [server for server in running if history.term < server.term <= 2 * MAX_CLOCK_TERM]
+        self._save_history(
+            replace(history, term=max([history.term, *(server.term for server in newer)]))
+        )
+        for server in newer:
+            self._advance_term_past(server)
         if running:
-            self._seen_at = clock.elapsed_s()
-        cause = format_blocked_reason(self._hold.blocked_by)
-        texts = [cause] if cause else []
-        if running and not cause:
-            served = ConfigSummary.from_files(node.files)
-            texts = assess_change(None, served, ClientUsage(), others, clock.wall_s()).warnings
+            self._last_seen_at = clock.elapsed_s()
+        reason = format_blocked_reason(self._gate.blocked_by)
+        texts = [reason] if reason else []
+        if running and not reason:
+            config = ConfigSummary.from_files(node.files)
+            texts = assess_change(None, config, ClientUsage(), groups, clock.wall_s()).warnings
         node.alerts_by_source["former"] = [Alert(kind="triad", text=text) for text in texts]
-        node.set_suspension(cause)
-        self.has_asked.set()
+        node.set_suspension(reason)
+        self.first_probe_done.set()
 
-    def _overtake(self, other: ServerStatus) -> None:
-        """Make a single server begin a term above that of a former server, if necessary.
+    def _advance_term_past(self, other: ServerStatus) -> None:
+        """Make a standalone master step down and start a higher term than ``other``, if needed.
 
-        Clients that have seen the other server's term reject a master with a lower one, and trust
-        neither of two masters with the same term.
+        Clients that have seen the other server's election term reject a master with a lower one,
+        and trust neither of two masters with the same term.
         """
         master = self._node.master
         if not master or master.is_read_only or self._node.files.license.is_triad:
             return
         is_ahead = other.term > master.term or (other.is_master and other.term == master.term)
-        # Two single servers that are each other's former server would outbid each other forever.
-        is_repeated = (
-            len(other.triad) == 1 and self._overtaken.get(other.address) == other.incarnation
+        # Do this once per run of another standalone server, or the two would leapfrog forever.
+        already_done = (
+            len(other.triad) == 1
+            and self._superseded_incarnations.get(other.address) == other.incarnation
         )
-        if is_ahead and not is_repeated:
-            self._overtaken[other.address] = other.incarnation
+        if is_ahead and not already_done:
+            self._superseded_incarnations[other.address] = other.incarnation
             master.step_down()
 
-    def _remember(self, memory: ServerHistory) -> None:
-        if memory != self.memory:
-            self.memory = memory
-            write_server_history(self._node.settings.state_dir, memory)
-        self._node.yields_to = self._hold.defers_to
+    def _save_history(self, history: ServerHistory) -> None:
+        if history != self.memory:
+            self.memory = history
+            write_server_history(self._node.settings.state_dir, history)
+        self._node.yields_to = self._gate.defers_to
 
 
-def ask_before_start(folder: Path, files: LoadedFiles, *, is_running: bool) -> PreviousServerGroups:
-    """Return what a start with these files would hear from the former servers. Blocks.
+def ask_before_start(
+    state_dir: Path, files: LoadedFiles, *, is_running: bool
+) -> PreviousServerGroups:
+    """Probe the servers of earlier licenses to predict conflicts at the next startup. Blocks.
 
-    If a server ``is_running`` with this folder, its own answer does not count: it stops first.
+    If a server ``is_running`` in this state directory, it is ignored, because it would stop first.
     """
-    memory = recall_servers(folder, files, clock.wall_s())
-    answers = asyncio.run(_ask_former(memory, files))
-    if is_running and (own := read_server_history(folder).own_addresses[-1:]):
-        answers = [each for each in answers if each.address not in own]
+    history = recall_servers(state_dir, files, clock.wall_s())
+    statuses = asyncio.run(_probe_previous_servers(history, files))
+    if is_running and (local_addresses := read_server_history(state_dir).own_addresses[-1:]):
+        statuses = [server for server in statuses if server.address not in local_addresses]
     elif is_running:
-        # Up to 0.5.0 a server has not noted its address, so any single server may be that one.
-        answers = [each for each in answers if len(each.triad) > 1]
-    return classify_previous_servers(_status_of(files), memory, answers)
+        # Releases up to 0.5.0 did not save their address, so ignore all standalone servers.
+        statuses = [server for server in statuses if len(server.triad) > 1]
+    return classify_previous_servers(_status_from_files(files), history, statuses)
 
 
-def _status_of(files: LoadedFiles) -> ServerStatus:
-    """Return the status of a server that would start with these files."""
-    triad = [ServerIdentity.from_server_line(each).address for each in files.license.servers]
+def _status_from_files(files: LoadedFiles) -> ServerStatus:
+    """Build the status that a server started with these files would report."""
+    triad = [ServerIdentity.from_server_line(server).address for server in files.license.servers]
     return ServerStatus(
         node=ServerIdentity.from_server_line(files.server).address,
         triad=triad,
@@ -224,11 +240,11 @@ def _status_of(files: LoadedFiles) -> ServerStatus:
     )
 
 
-async def _ask_former(memory: ServerHistory, files: LoadedFiles) -> list[ServerStatus]:
-    """Return the answers of the former servers."""
-    if not memory.former:
+async def _probe_previous_servers(history: ServerHistory, files: LoadedFiles) -> list[ServerStatus]:
+    """Request the status of each previous server."""
+    if not history.former:
         return []
-    # Most single servers have no former servers, and need not load an HTTP client.
+    # Imported lazily, because most standalone servers never need an HTTP client.
     from palserver.config.split_brain.status_probe import probe_servers
 
-    return await probe_servers(memory.former, has_tls=files.tls is not None)
+    return await probe_servers(history.former, has_tls=files.tls is not None)

@@ -1,7 +1,7 @@
-"""Warn of accepted files whose harm shows only later, when programs next ask for a seat.
+"""Warn about accepted changes that cause failures only later, at the next checkout.
 
-These are rules that deny present holders, and lines with another publisher's key. A reread accepts
-both. Their warnings stand until the cause is gone, or until ``reread --force`` confirms them.
+A reread accepts rules that would deny current holders, and license lines signed with a different
+publisher key. The warnings last until the cause is gone or ``reread --force`` dismisses them.
 """
 
 from __future__ import annotations
@@ -22,154 +22,206 @@ from palserver.model.seats import require_grant
 from palserver.node.node import ServerNode
 from palserver.state_dir.json_file import read_json, write_json
 
-NAME = "signers.json"
+SIGNERS_FILE = "signers.json"
 DENIED_NAME = "denied.json"
-VERSION = 1
+FORMAT_VERSION = 1
 
 Signers = Mapping[str, Sequence[str]]
-"""The public keys behind each feature, as in `Served`."""
+"""The public keys that signed each feature's lines, as in `ConfigSummary`."""
 
 
-class RereadWarnings:
-    """Keeps a server's warnings about holders who would be denied, and about changed signers.
+class DenialRiskMonitor:
+    """Warns about current holders who would now be denied, and about changed publisher keys.
 
-    The publishers' keys that count as confirmed are in ``signers.json`` in the state folder. The
-    checkouts that are warned of are in ``denied.json``, so that a restart does not end the warning.
+    Confirmed keys are saved in ``signers.json`` and affected checkouts in ``denied.json``, so that
+    the warnings survive a restart.
     """
 
     def __init__(self, node: ServerNode) -> None:
+        """Restore the saved warnings about checkouts that the current rules would deny.
+
+        Also loads the confirmed license signing keys, to detect when they change.
+        """
         self._node = node
-        self._path = node.settings.state_dir / NAME
+        self._signers_path = node.settings.state_dir / SIGNERS_FILE
         self._denied_path = node.settings.state_dir / DENIED_NAME
-        self._denied: dict[str, PredictedDenial] = {}
-        self._stored_ids = set[str]()
+        self._predicted_denials: dict[str, PredictedDenial] = {}
+        self._saved_ids = set[str]()
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._stored_ids = set(map(str, read_json(self._denied_path)["checkouts"]))
-        # Checkouts that were warned of, and wait for `resume` until this server knows the seats.
-        self._waiting_ids = set(self._stored_ids)
-        self._confirmed = read_confirmed(node.settings.state_dir)
-        self._held_count = 0
+            self._saved_ids = set(map(str, read_json(self._denied_path)["checkouts"]))
+        # These are evaluated again once the seat table has been loaded.
+        self._ids_to_recheck = set(self._saved_ids)
+        self._confirmed_signers = read_confirmed(node.settings.state_dir)
+        self._last_checkout_count = 0
 
-    async def find_denied(self, files: LoadedFiles) -> dict[str, PredictedDenial]:
-        """Return the holders whom these files would deny, although the files in force do not.
+    async def predict_denials(self, files: LoadedFiles) -> dict[str, PredictedDenial]:
+        """Return the current checkouts that the new files would deny but the active ones allow.
 
-        The holders of a standing warning are tried again, so that only a correction ends it.
+        A denial for a different reason also counts. Checkouts with an existing warning are included
+        for as long as they are denied, so that only a real fix clears the warning.
         """
         old = self._node.config
         held = list(self._node.held_checkouts())
         wall_s = self._node.license_time_s()
         new = replace(old, features=files.features, lines=files.lines, options=files.options)
-        warned = {*self._denied, *self._waiting_ids}
-        if new == old and not warned:
+        warned_ids = {*self._predicted_denials, *self._ids_to_recheck}
+        if new == old and not warned_ids:
             return {}
         denied = await asyncio.to_thread(preview_denials, new, held, wall_s)
-        anyway = await asyncio.to_thread(preview_denials, old, held, wall_s) if denied else {}
+        already_denied = (
+            await asyncio.to_thread(preview_denials, old, held, wall_s) if denied else {}
+        )
         return {
-            key: denial
-            for key, denial in denied.items()
-            if key in warned or key not in anyway or anyway[key].reason != denial.reason
+            checkout_id: denial
+            for checkout_id, denial in denied.items()
+            if checkout_id in warned_ids
+            or checkout_id not in already_denied
+            or already_denied[checkout_id].reason != denial.reason
         }
 
-    def for_result(self, denied: Mapping[str, PredictedDenial], signers: Signers) -> list[Alert]:
-        """Return the warnings for a command's result. Unlike standing ones, they name holders."""
-        return [*_describe(denied, names=True), *signer_alerts(self._confirmed, signers)]
+    def detailed_alerts(
+        self, denied: Mapping[str, PredictedDenial], signers: Signers
+    ) -> list[Alert]:
+        """Return the warnings for a command's output. Unlike public alerts, these name holders."""
+        return [
+            *_denial_alerts(denied, show_holders=True),
+            *signer_alerts(self._confirmed_signers, signers),
+        ]
 
-    def adopt(
-        self, files: LoadedFiles, denied: Mapping[str, PredictedDenial], *, is_forced: bool
+    def on_reread(
+        self, files: LoadedFiles, denied: Mapping[str, PredictedDenial], *, force: bool
     ) -> None:
-        """Note that a reread has put these files in force. Call `refresh` next."""
-        if is_forced or self._knows_seats():
-            # The result of the reread names the holders who would only find the pool full. They get
-            # no standing warning: no rule is at fault, and that ends when enough seats are back.
-            lasting = {key: each for key, each in denied.items() if each.reason != "seats-taken"}
-            self._warn_of({} if is_forced else lasting)
-        if is_forced:
-            # All lines count, so the keys of a renewal that has not started are confirmed too.
-            self._confirm(signers_by_feature(files.sources.merged_license))
+        """Keep warning about the checkouts that newly reloaded files would deny.
 
-    def doubt_all(self) -> None:
-        """Let `resume` try all present holders, after a start with another license or options."""
-        self._waiting_ids.update(require_grant(seat).id for seat in self._node.held_checkouts())
-
-    async def resume(self) -> None:
-        """Warn again of the holders that were warned of before a restart. Call `refresh` next.
-
-        They are tried anew, since the files may have been corrected meanwhile.
+        ``force`` instead dismisses the warnings and accepts the license's signing keys. Call
+        `refresh` afterward.
         """
-        if self._waiting_ids and self._knows_seats():
-            self._warn_of(await self.find_denied(self._node.files))
+        if force or self._has_checkouts():
+            # A full pool needs no persistent warning: the command's output already reports it, and
+            # it resolves itself as seats are checked in.
+            persistent = {
+                checkout_id: denial
+                for checkout_id, denial in denied.items()
+                if denial.reason != "seats-taken"
+            }
+            self._set_predicted_denials({} if force else persistent)
+        if force:
+            # Include the keys of license renewals that have not started yet.
+            self._confirm_signers(signers_by_feature(files.sources.merged_license))
+
+    def schedule_full_recheck(self) -> None:
+        """Mark all checkouts for `recheck_pending`, after a restart with changed files."""
+        self._ids_to_recheck.update(require_grant(seat).id for seat in self._node.held_checkouts())
+
+    async def recheck_pending(self) -> None:
+        """Reevaluate the marked checkouts, since the files may have been fixed in the meantime.
+
+        Call `refresh` afterward.
+        """
+        if self._ids_to_recheck and self._has_checkouts():
+            self._set_predicted_denials(await self.predict_denials(self._node.files))
 
     def refresh(self, signers: Signers) -> None:
-        """Bring the standing warnings up to date; ``signers`` are those of the served lines."""
-        if self._denied:
+        """Publish the alerts about predicted checkout denials and changed license signing keys.
+
+        ``signers`` maps each active feature to the public keys that signed it.
+        """
+        if self._predicted_denials:
             held = {require_grant(seat).id for seat in self._node.held_checkouts()}
-            # After a return, the pool may have room for the holders who would have found it full.
-            is_full = any(each.reason == "seats-taken" for each in self._denied.values())
-            if not held or (is_full and len(held) < self._held_count):
-                self._waiting_ids.update(self._denied)
-            self._held_count = len(held)
-            self._denied = {key: each for key, each in self._denied.items() if key in held}
-        # No application can have relied on a key for a feature that is new, or was unsigned.
-        self._confirm({f: k for f, k in signers.items() if not all(self._confirmed.get(f, [""]))})
-        alerts = [*_describe(self._denied, names=False), *signer_alerts(self._confirmed, signers)]
+            # Recheck later if the seat table may not be loaded, or a full pool may have room again.
+            pool_was_full = any(
+                denial.reason == "seats-taken" for denial in self._predicted_denials.values()
+            )
+            if not held or (pool_was_full and len(held) < self._last_checkout_count):
+                self._ids_to_recheck.update(self._predicted_denials)
+            self._last_checkout_count = len(held)
+            self._predicted_denials = {
+                checkout_id: denial
+                for checkout_id, denial in self._predicted_denials.items()
+                if checkout_id in held
+            }
+        # Trust on first use: no application can depend on the key of a new or unsigned feature.
+        self._confirm_signers(
+            {
+                feature: keys
+                for feature, keys in signers.items()
+                if not all(self._confirmed_signers.get(feature, [""]))
+            }
+        )
+        alerts = [
+            *_denial_alerts(self._predicted_denials, show_holders=False),
+            *signer_alerts(self._confirmed_signers, signers),
+        ]
         self._node.alerts_by_source["reread"] = alerts
 
-    def _knows_seats(self) -> bool:
-        """A server that has just started, or loads the table from etcd again, sees no holder."""
+    def _has_checkouts(self) -> bool:
+        """Whether any checkouts are known. None are while the table is still being loaded."""
         return any(True for _ in self._node.held_checkouts())
 
-    def _warn_of(self, denied: Mapping[str, PredictedDenial]) -> None:
-        self._denied = dict(denied)
-        self._waiting_ids.clear()
-        if self._stored_ids != self._denied.keys():
-            self._stored_ids = set(self._denied)
+    def _set_predicted_denials(self, denied: Mapping[str, PredictedDenial]) -> None:
+        self._predicted_denials = dict(denied)
+        self._ids_to_recheck.clear()
+        if self._saved_ids != self._predicted_denials.keys():
+            self._saved_ids = set(self._predicted_denials)
             with suppress(OSError):
-                write_json(self._denied_path, {"version": VERSION, "checkouts": [*self._denied]})
+                write_json(
+                    self._denied_path,
+                    {"version": FORMAT_VERSION, "checkouts": [*self._predicted_denials]},
+                )
 
-    def _confirm(self, signers: Signers) -> None:
-        confirmed = self._confirmed | {feature: list(keys) for feature, keys in signers.items()}
-        if confirmed != self._confirmed:
-            self._confirmed = confirmed
+    def _confirm_signers(self, signers: Signers) -> None:
+        confirmed = self._confirmed_signers | {
+            feature: list(keys) for feature, keys in signers.items()
+        }
+        if confirmed != self._confirmed_signers:
+            self._confirmed_signers = confirmed
             with suppress(OSError):
-                write_json(self._path, {"version": VERSION, "signers": confirmed})
+                write_json(self._signers_path, {"version": FORMAT_VERSION, "signers": confirmed})
 
 
 def read_confirmed(state_dir: Path) -> dict[str, list[str]]:
-    """Return the publishers' keys that count as confirmed; none if their file is unusable."""
+    """Load the confirmed publisher keys by feature, or nothing if the file is unreadable."""
     try:
-        stored = read_json(state_dir / NAME)["signers"].items()
+        stored = read_json(state_dir / SIGNERS_FILE)["signers"].items()
         return {feature: list(map(str, keys)) for feature, keys in stored}
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return {}
 
 
 def signer_alerts(confirmed: Signers, signers: Signers) -> Iterator[Alert]:
-    """Yield the warning for features with a key that is not ``confirmed``."""
+    """Yield an alert if any feature is now signed with a key that is not ``confirmed``."""
     known = {feature: keys for feature, keys in confirmed.items() if all(keys)}
-    if changed := [f for f, keys in signers.items() if not {*keys} <= {*known.get(f, keys)}]:
+    if changed := [
+        feature for feature, keys in signers.items() if not {*keys} <= {*known.get(feature, keys)}
+    ]:
         text = (
-            f"The license of {abbreviate_names(changed)} is not signed with the publisher's key that it"
-            " had before, so applications that know only that key get no seat. Ask the"
-            f" publisher whether your applications know the new one. {DISMISS_ADVICE}"
+            f"The license for {abbreviate_names(changed)} is no longer signed with the same"
+            " publisher key. Applications that trust only the old key cannot check out seats. Ask"
+            f" the publisher whether your applications support the new key. {DISMISS_ADVICE}"
         )
         yield Alert(kind="key", text=text)
 
 
-def _describe(denied: Mapping[str, PredictedDenial], *, names: bool) -> Iterator[Alert]:
-    """Yield a warning for each feature. Every client can read one without ``names``."""
+def _denial_alerts(denied: Mapping[str, PredictedDenial], *, show_holders: bool) -> Iterator[Alert]:
+    """Yield one alert per feature whose current users would be denied their next checkout.
+
+    Turn ``show_holders`` off for alerts that clients can read.
+    """
     by_feature: dict[str, list[PredictedDenial]] = {}
     for denial in denied.values():
         by_feature.setdefault(denial.request.feature, []).append(denial)
     for feature, denials in by_feature.items():
-        count = f"{len(denials)} present holder{'s' * (len(denials) != 1)} of {feature}"
+        count = f"{len(denials)} current holder{'s' * (len(denials) != 1)} of {feature}"
         text = f"{count} would be denied at the next checkout"
-        if names:
+        if show_holders:
             holders = [each.request.holder for each in denials]
-            who = [
+            names = [
                 escape_as_word(f"{each.get('user', '')}@{each.get('host', '')}") for each in holders
             ]
-            text += f": {abbreviate_names(who)}. Held seats are kept."
-            text = escape_unprintable(f"{text} {who[0]} would be told: {denials[0].detail}")
+            text += f": {abbreviate_names(names)}. They keep their current seats."
+            text = escape_unprintable(f"{text} {names[0]} would see: {denials[0].detail}")
         else:
-            text += f", by the new files. `palserver check` names them. {DISMISS_ADVICE}"
+            text += (
+                f". Run `palserver check` to see who is affected by the new files. {DISMISS_ADVICE}"
+            )
         yield Alert(kind="options", text=text)

@@ -1,11 +1,11 @@
-"""Find out with which servers a state folder has served, before a start changes it. Calls block.
+"""Identify a state directory's previous servers before startup modifies it. All calls block.
 
-Releases up to 0.5.0 wrote no ``servers.json``. Their partners are taken from the traces that they
-have left: the seat table, the configuration of the etcd member, and the log. A wrong guess does no
-harm, since a server counts only if it answers with the seats of this folder.
+Releases up to 0.5.0 wrote no ``servers.json``, so their peers are inferred from the seat table, the
+etcd configuration and the log. A wrong guess is harmless, because a server matters only if its
+response shows that it serves the same seats.
 
-Releases up to 0.6.0 wrote no ``waits.json``. Whether a wait has ended then follows from the SERVER
-lines that were last served. ``servers.json`` cannot tell, since a waiting server writes it too.
+Releases up to 0.6.0 wrote no ``waits.json``, so whether a wait has finished is inferred from the
+last active SERVER lines. ``servers.json`` cannot tell, because a waiting server also writes it.
 """
 
 from __future__ import annotations
@@ -37,134 +37,165 @@ from palserver.model.matched_text import LOG_LISTENING, LOG_MASTER, LOG_PEER_CON
 from palserver.state_dir.json_file import read_json
 from palserver.store import seat_file
 
-_UNREADABLE = (OSError, sqlite3.Error, ValueError, LookupError, TypeError, AttributeError)
+_READ_ERRORS = (OSError, sqlite3.Error, ValueError, LookupError, TypeError, AttributeError)
 
 _LOG_LINE = r"(?m)^[\d:]{8} \(\S+\) "
-_find_partners = re.compile(_LOG_LINE + rf"{LOG_PEER_CONNECTED} (\S+)$").findall
-_find_own_hosts = re.compile(_LOG_LINE + rf"{LOG_MASTER} (\S+)$").findall
-_find_own_ports = re.compile(_LOG_LINE + rf"palserver/\S+ {LOG_LISTENING} (\d+)@").findall
+_find_logged_peers = re.compile(_LOG_LINE + rf"{LOG_PEER_CONNECTED} (\S+)$").findall
+_find_logged_hosts = re.compile(_LOG_LINE + rf"{LOG_MASTER} (\S+)$").findall
+_find_logged_ports = re.compile(_LOG_LINE + rf"palserver/\S+ {LOG_LISTENING} (\d+)@").findall
 _match_hostid = re.compile(r"(?:[0-9a-f]{8,}|any|.*[= ].*)").fullmatch
 
 
-def recall_servers(folder: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
-    """Return what the folder remembers after a start with these files. Writes nothing."""
-    stored = read_server_history(folder, partial(_infer_awaited, folder, files))
-    lines = list_server_identities(files.license.servers, files.server)
-    was_single = len(stored.lines) == 1 and not stored.awaited
-    if [*stored.lines] == lines and not was_single:
+def recall_servers(state_dir: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
+    """Load the list of previous servers and update it for the current license, without saving.
+
+    Servers that the license no longer lists may still be granting its seats, so startup waits for
+    them to stop. Changes made by releases that kept no such list are inferred from other files.
+    """
+    stored = read_server_history(state_dir, partial(_infer_awaited_servers, state_dir, files))
+    servers = list_server_identities(files.license.servers, files.server)
+    was_standalone = len(stored.lines) == 1 and not stored.awaited
+    if [*stored.lines] == servers and not was_standalone:
         return stored
-    meta = _read_table_facts(folder / SEATS_FILE)
-    memory = stored.with_current_servers(lines, wall_s)
-    # After a downgrade to 0.5.0, the site may have grown or shrunk without updating servers.json.
-    has_grown = was_single and meta
-    has_shrunk = len(stored.lines) > 1 and not meta and _read_single_cluster(folder)
-    if has_shrunk and [stored.lines[0].address] == [each.address for each in lines]:
-        memory = memory.with_waits_cleared()
-    elif has_grown or not stored.lines:
-        memory = _add_traces(memory, folder, meta, wall_s)
-        if _is_table_of(meta, files):
-            memory = memory.with_waits_cleared()
-    if memory is stored or not memory.former:
-        return memory
-    cluster = meta.get("cluster") or _read_single_cluster(folder)
-    return replace(memory, cluster=str(cluster or stored.cluster))
+    triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
+    history = stored.with_current_servers(servers, wall_s)
+    # During a downgrade to 0.5.0, this server may have joined or left a three-server cluster
+    # without recording it. The type of its seat database shows whether it did.
+    joined_triad = was_standalone and triad_meta
+    left_triad = len(stored.lines) > 1 and not triad_meta and _read_standalone_cluster_id(state_dir)
+    if left_triad and [stored.lines[0].address] == [server.address for server in servers]:
+        history = history.with_waits_cleared()
+    elif joined_triad or not stored.lines:
+        history = _add_inferred_servers(history, state_dir, triad_meta, wall_s)
+        if _table_matches_license(triad_meta, files):
+            history = history.with_waits_cleared()
+    if history is stored or not history.former:
+        return history
+    # Keep the cluster ID, to recognize previous servers that still serve the same seats.
+    cluster = triad_meta.get("cluster") or _read_standalone_cluster_id(state_dir)
+    return replace(history, cluster=str(cluster or stored.cluster))
 
 
-def read_triad_cluster(folder: Path) -> str:
-    """Return the cluster ID in a triad member's state folder; empty if it has none."""
-    return str(_read_table_facts(folder / SEATS_FILE).get("cluster", ""))
+def read_triad_cluster(state_dir: Path) -> str:
+    """Return the cluster ID from a triad server's state directory, or empty if there is none."""
+    return str(_read_triad_metadata(state_dir / SEATS_FILE).get("cluster", ""))
 
 
-def _read_single_cluster(folder: Path) -> str:
-    return str(_query(folder / seat_file.SEATS_FILE, "SELECT id FROM cluster") or "")
+def _read_standalone_cluster_id(state_dir: Path) -> str:
+    return str(_query_scalar(state_dir / seat_file.SEATS_FILE, "SELECT id FROM cluster") or "")
 
 
-def _infer_awaited(folder: Path, files: LoadedFiles, stored: ServerHistory) -> set[str]:
-    """Return the former servers in a folder of 0.6.0 whose wait has not ended."""
-    meta = _read_table_facts(folder / SEATS_FILE)
-    served = _list_last_served(folder)
-    # A forced reread writes served.json even during a wait. But a single server that has really
-    # served has also taken over the triad's table.
-    is_table_pending = len(stored.lines) == 1 and meta
-    has_served = served == {each.address for each in stored.lines} and not is_table_pending
-    left = served.intersection(stored.former)
-    if _is_table_of(meta, files):
+def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHistory) -> set[str]:
+    """Infer which previous servers must stop before this one may start granting seats.
+
+    Release 0.6.0 did not save this, so it is derived from the last active configuration.
+    """
+    triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
+    last_active = _read_last_active_servers(state_dir)
+    # A forced reload marks the config as active even while the server is waiting. A standalone
+    # server that was really in service would also have migrated the cluster's seat table.
+    migration_pending = len(stored.lines) == 1 and triad_meta
+    was_in_service = (
+        last_active == {server.address for server in stored.lines} and not migration_pending
+    )
+    just_replaced = last_active.intersection(stored.former)
+    if _table_matches_license(triad_meta, files):
         return set()
-    if left or has_served:
-        return left
+    if just_replaced or was_in_service:
+        return just_replaced
+    # Without evidence, wait for all except those that may have their own license.
     return {*stored.former} - {*stored.only_as_triad}
 
 
-def _list_last_served(folder: Path) -> set[str]:
+def _read_last_active_servers(state_dir: Path) -> set[str]:
     """Return the ``port@host`` of each SERVER line in ``served.json``."""
-    last = ConfigHistory(folder).last
+    last = ConfigHistory(state_dir).last
     if last is None:
         return set()
     names = last.config.servers.lower()
-    if "@this_host" in names and (hosts := _find_own_hosts(_read_log(folder))):
+    if "@this_host" in names and (hosts := _find_logged_hosts(_read_log(state_dir))):
         names = names.replace("@this_host", f"@{hosts[-1].lower()}")
     return {*names.split(",")}
 
 
-def _is_table_of(meta: dict[str, Any], files: LoadedFiles) -> bool:
-    """Whether the last master of a triad's table had the SERVER lines of these files."""
-    return {*meta.get("servers", ())} == {*list_server_ids(files.license.servers)}
+def _table_matches_license(triad_meta: dict[str, Any], files: LoadedFiles) -> bool:
+    """Whether a triad's seat table was last written under this license's SERVER lines."""
+    return {*triad_meta.get("servers", ())} == {*list_server_ids(files.license.servers)}
 
 
-def _read_log(folder: Path) -> str:
+def _read_log(state_dir: Path) -> str:
     log = ""
     for name in ("debug.log.1", "debug.log"):
         with suppress(OSError):
-            log += (folder / name).read_text("utf-8", "replace")
+            log += (state_dir / name).read_text("utf-8", "replace")
     return log
 
 
-def _add_traces(
-    memory: ServerHistory, folder: Path, meta: dict[str, Any], wall_s: float
+def _add_inferred_servers(
+    history: ServerHistory, state_dir: Path, triad_meta: dict[str, Any], wall_s: float
 ) -> ServerHistory:
-    log = _read_log(folder)
-    found = set[str]()
-    doubtful = set[str]()
-    if meta:
-        found = _guess_triad(folder, meta, log)
+    """Add previous servers that an old release did not record, using its log and seat database.
+
+    These are later probed, to make sure that they have stopped granting the same seats.
+    """
+    log = _read_log(state_dir)
+    predecessors = set[str]()
+    old_peers = set[str]()
+    if triad_meta:
+        predecessors = _guess_triad_addresses(state_dir, triad_meta, log)
     else:
-        for host, port in zip(_find_own_hosts(log)[-1:], _find_own_ports(log)[-1:], strict=False):
-            found.add(format_server_name((host.lower(), int(port))))
-        # This server has left a triad under an earlier release. A partner may since have served a
-        # license of its own, which is no reason for a warning.
-        doubtful = _guess_triad(folder, _read_table_facts(folder / f"{SEATS_FILE}.old"), log)
-    former = [each for each in sorted(found | doubtful) if not _is_named(each, memory)]
+        # A standalone server may have been moved, so check the last address that it logged.
+        for host, port in zip(
+            _find_logged_hosts(log)[-1:], _find_logged_ports(log)[-1:], strict=False
+        ):
+            predecessors.add(format_server_name((host.lower(), int(port))))
+        # It may also have left a cluster earlier. Those peers may have their own licenses by now,
+        # so they matter only if they still run as a cluster.
+        old_peers = _guess_triad_addresses(
+            state_dir, _read_triad_metadata(state_dir / f"{SEATS_FILE}.old"), log
+        )
+    previous = [
+        address
+        for address in sorted(predecessors | old_peers)
+        if not _is_in_current_license(address, history)
+    ]
     return replace(
-        memory,
-        former={**dict.fromkeys(former, wall_s), **memory.former},
-        only_as_triad=tuple(each for each in former if each not in found),
-    ).with_awaited(found)
+        history,
+        former={**dict.fromkeys(previous, wall_s), **history.former},
+        only_as_triad=tuple(address for address in previous if address not in predecessors),
+    ).with_awaited(predecessors)
 
 
-def _is_named(address: str, memory: ServerHistory) -> bool:
-    """Whether the present license names this server. Its line may leave the port open."""
-    wanted = {address, f"@{address.partition('@')[2]}"}
-    return any(each.address in wanted for each in memory.lines)
+def _is_in_current_license(address: str, history: ServerHistory) -> bool:
+    """Whether the current license lists this server, with or without its port."""
+    forms = {address, f"@{address.partition('@')[2]}"}
+    return any(server.address in forms for server in history.lines)
 
 
-def _guess_triad(folder: Path, meta: dict[str, Any], log: str) -> set[str]:
-    """Return each host that the folder knows of, with each port of the table's SERVER lines."""
+def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str) -> set[str]:
+    """Guess the ``port@host`` addresses of the cluster that last used this state directory.
+
+    Old releases did not save them, so every host found in the seat table metadata, etcd config or
+    log is combined with every known port. Wrong guesses are harmless.
+    """
     hosts = set[str]()
     ports = set[int]()
-    with suppress(*_UNREADABLE):
-        for server in meta["servers"]:
-            # Each is a port and a host ID; or a port and a host, if the lines share a host ID.
+    with suppress(*_READ_ERRORS):
+        for server in triad_meta["servers"]:
+            # Each entry is port@hostid, or port@host if the servers share a host ID.
             port, _, machine = unquote(server.rstrip("+")).partition("@")
             ports.add(int(port))
             if not _match_hostid(host := machine.removeprefix("hostname=")):
                 hosts.add(host)
-        masters = sorted(meta["masters"].values(), key=lambda each: each[1] or float("inf"))
+        masters = sorted(triad_meta["masters"].values(), key=lambda each: each[1] or float("inf"))
         hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
-    # The first master of a triad finds its partners only in these two places.
-    with suppress(*_UNREADABLE):
-        members = read_json(folder / MANAGED_ETCD_DIR / "etcd.yaml")["initial-cluster"].split(",")
+    # Peers that were never master appear only in the etcd config and the log.
+    with suppress(*_READ_ERRORS):
+        members = read_json(state_dir / MANAGED_ETCD_DIR / "etcd.yaml")["initial-cluster"].split(
+            ","
+        )
         hosts.update(urlsplit(each.partition("=")[2]).hostname or "" for each in members)
-    hosts.update([*dict.fromkeys(reversed(_find_partners(log)))][:2])
+    hosts.update([*dict.fromkeys(reversed(_find_logged_peers(log)))][:2])
     return {
         format_server_name((host.strip("[]").lower(), port))
         for host in hosts - {""}
@@ -172,22 +203,25 @@ def _guess_triad(folder: Path, meta: dict[str, Any], log: str) -> set[str]:
     }
 
 
-def _read_table_facts(path: Path) -> dict[str, Any]:
-    """Return the members of the `TableMeta` in a triad's copy of the seats; none without a copy."""
-    with suppress(*_UNREADABLE):
-        return dict(json.loads(_query(path, "SELECT value FROM rows WHERE key = 'table/meta'")))
+def _read_triad_metadata(path: Path) -> dict[str, Any]:
+    """Return the table metadata from a triad server's seat database, or {} if it is unreadable."""
+    with suppress(*_READ_ERRORS):
+        return dict(
+            json.loads(_query_scalar(path, "SELECT value FROM rows WHERE key = 'table/meta'"))
+        )
     return {}
 
 
-def _query(path: Path, query: str) -> Any:
-    """Return the first value that a query finds; None if it finds none, or fails.
+def _query_scalar(path: Path, query: str) -> Any:
+    """Return the first value of a SQLite query's result, or None if it is empty or fails.
 
-    It reads a copy. SQLite would leave files beside the original, or find it locked by its server.
+    Queries a temporary copy, because the original may be locked by a running server, and SQLite
+    would leave files next to it.
     """
-    if not os.path.isfile(path):  # noqa: PTH113 - that of Path raises in a closed folder
+    if not os.path.isfile(path):  # noqa: PTH113 - Path.is_file can raise PermissionError
         return None
-    with suppress(*_UNREADABLE), TemporaryDirectory() as folder:
-        copy = shutil.copyfile(path, Path(folder, "copy.db"))
+    with suppress(*_READ_ERRORS), TemporaryDirectory() as temp_dir:
+        copy = shutil.copyfile(path, Path(temp_dir, "copy.db"))
         with suppress(FileNotFoundError):
             shutil.copyfile(f"{path}-wal", f"{copy}-wal")
         with closing(sqlite3.connect(copy)) as db:
