@@ -1,7 +1,7 @@
-"""Count the past of a single server once, although each of its clones brings it into a triad.
+"""Avoid counting a standalone server's history several times after it is cloned into a triad.
 
-A server that grows into a triad keeps a copy of its history as it was then. Copies with the same
-origin come from clones, and a report subtracts what they repeat. The history itself stays as it is.
+On migrating to a triad, each server takes a snapshot of its history. Snapshots with the same origin
+come from clones, and reports subtract their overlap. The history itself is never modified.
 """
 
 from __future__ import annotations
@@ -20,51 +20,58 @@ from palserver.history.file import HistoryDatabase
 from palserver.history.usage_counter import ALL_USERS, UsageRow
 
 STANDALONE_PREFIX = "single-"
-"""Begins the name of such a copy."""
+"""The file name prefix of a snapshot."""
 
 log = logging.getLogger("palserver")
 
 
-def snapshot_standalone_history(folder: Path, name: str, cluster: str) -> None:
-    """Copy one file of the history of the single server with this cluster id. Blocks."""
-    history, past = HistoryDatabase(folder, name), folder / f"{STANDALONE_PREFIX}{name}"
-    if past.exists() or not history.path.exists():
+def snapshot_standalone_history(state_dir: Path, name: str, cluster: str) -> None:
+    """Snapshot a standalone server's usage history before it joins a triad. Blocks.
+
+    The snapshot is tagged with an origin that all clones of the server share, so that reports can
+    count their common history only once.
+    """
+    history = HistoryDatabase(state_dir, name)
+    snapshot = state_dir / f"{STANDALONE_PREFIX}{name}"
+    if snapshot.exists() or not history.path.exists():
         return
-    draft = past.with_suffix(".new")
+    temp_path = snapshot.with_suffix(".new")
     try:
         with closing(sqlite3.connect(history.path)) as original:
-            # Former members of one triad have its cluster id, but an id and a past of their own.
-            earlier_id = "".join(each for (each,) in original.execute("SELECT id FROM identity"))
+            # Servers from a previous triad share a cluster ID without being clones, so the origin
+            # also includes the database's ID, if it already has one.
+            previous_id = "".join(value for (value,) in original.execute("SELECT id FROM identity"))
             history.create()
-            draft.unlink(missing_ok=True)
-            create_private_database(draft)
-            with closing(sqlite3.connect(draft)) as copy, copy:
+            temp_path.unlink(missing_ok=True)
+            create_private_database(temp_path)
+            with closing(sqlite3.connect(temp_path)) as copy, copy:
                 original.backup(copy)
-                copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + earlier_id])
-        rename_with_retries(os.replace, str(draft), str(past))
+                copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + previous_id])
+        rename_with_retries(os.replace, str(temp_path), str(snapshot))
     except Exception as error:  # noqa: BLE001 - the history must not stop the server
-        log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", past, error)
+        log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", snapshot, error)
 
 
 def read_origin(path: Path) -> str:
-    """Return what the copies of all clones have in common; empty without a copy. Blocks."""
-    place = f"{path.absolute().as_uri()}?mode=rw"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
-        return "".join(each for (each,) in db.execute("SELECT name FROM origin"))
+    """Return the origin that a snapshot shares with its clones, or "" if there is none. Blocks."""
+    uri = f"{path.absolute().as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
+        return "".join(value for (value,) in db.execute("SELECT name FROM origin"))
     return ""
 
 
-def offset_duplicates(pasts: Sequence[Sequence[UsageRow]]) -> Iterator[UsageRow]:
-    """Yield negative rows, with which the sum of these pasts is the largest of each number.
+def offset_duplicates(snapshots: Sequence[Sequence[UsageRow]]) -> Iterator[UsageRow]:
+    """Yield negative correction rows that cancel out usage duplicated across cloned servers.
 
-    The pasts differ if the single server went on after it was cloned.
+    Summing the snapshots and the corrections leaves the maximum of each counter. The snapshots can
+    differ if the original server kept running after it was cloned.
     """
-    versions = defaultdict(list)
-    for past in pasts:
-        for row in past:
-            # The row of a user has all days, and is dated by the last one.
-            versions[row.day if row.user == ALL_USERS else "", row.feature, row.user].append(row)
-    for rows in versions.values():
+    duplicates = defaultdict(list)
+    for snapshot in snapshots:
+        for row in snapshot:
+            # Per-user rows cover the whole period, so they match regardless of their date.
+            duplicates[row.day if row.user == ALL_USERS else "", row.feature, row.user].append(row)
+    for rows in duplicates.values():
         if len(rows) > 1:
             sums = zip(*(row[5:] for row in rows), strict=True)
-            yield UsageRow._make([*rows[0][:3], 0, 0, *(max(each) - sum(each) for each in sums)])
+            yield UsageRow._make([*rows[0][:3], 0, 0, *(max(value) - sum(value) for value in sums)])

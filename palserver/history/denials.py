@@ -1,7 +1,7 @@
-"""Fold repeated denials, so that a loop fills neither the log, the events nor the history. Pure.
+"""Aggregate repeated denials, so that a retry loop cannot flood the logs or history. No I/O.
 
-The first denial of a kind is listed at once. Its repetitions are counted, and listed as one when a
-window ends. An address can bring only so many new kinds; beyond that all its denials are one kind.
+Identical denials form a group. The first is logged immediately, and its repeats are summarized at
+the end of a time window. An address that creates too many groups gets a single overflow group.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from palserver.model.timing import HOUR_S, LONG_AGO
 
 WINDOW_S = 60.0
 MAX_WINDOW_S = 16 * WINDOW_S
-"""While the repetitions go on, each window is twice as long as the one before."""
+"""The window doubles up to this length while the repeats continue."""
 
 MAX_NEW_GROUPS = 200
-"""From one address at once; it gets another one in each `WINDOW_S`."""
+"""The burst limit per address. It refills by one group per `WINDOW_S`."""
 
 CACHE_TTL_S = HOUR_S
 MAX_CACHE_ENTRIES = 20_000
@@ -30,17 +30,18 @@ MAX_CACHE_ENTRIES = 20_000
 SHORTAGE_REASONS = frozenset({"seats-taken", "reserved", "too-many-asked"})
 
 UNLICENSED = "(not licensed)"
-"""The one row of all features that the license lacks."""
+"""The placeholder under which all unlicensed features are counted."""
 
 OTHER_USERS = "(other users)"
 
-Known = TypeVar("Known")
+Value = TypeVar("Value")
 
 
 class CountedEvent(NamedTuple):
-    """What the history counts for an event. ``user`` is None if only the feature has a row.
+    """An event as the usage history counts it.
 
-    ``host`` is a `host_key`, or empty with such a ``user``.
+    ``host`` is a `host_key`. If only the feature's total is affected, it is empty and ``user`` is
+    None. ``no_seat`` marks a job that more seats would have served.
     """
 
     event_type: str
@@ -51,17 +52,20 @@ class CountedEvent(NamedTuple):
 
 
 class _DenialGroup:
-    """Denials that are listed together. ``window_s`` is 0 while no window is open."""
+    """Denials that are logged together. ``window_s`` is 0 while no window is open."""
 
     def __init__(self, last: UsageEvent, *, is_overflow: bool = False) -> None:
-        self.last, self.is_overflow = last, is_overflow
-        self.repeats, self.window_s = 0, 0.0
+        self.last = last
+        self.is_overflow = is_overflow
+        self.repeats = 0
+        self.window_s = 0.0
 
 
 class DenialAggregator:
-    """What a server remembers of recent denials. ``now`` is in seconds."""
+    """Suppresses repeated denials, and summarizes them periodically. Times are in seconds."""
 
     def __init__(self) -> None:
+        """Set up the bounded caches that are used to deduplicate denied checkouts."""
         # Each with the time of its last use, the oldest first.
         self._groups: OrderedDict[Hashable, tuple[float, _DenialGroup]] = OrderedDict()
         self._unserved_jobs: OrderedDict[Hashable, tuple[float, bool]] = OrderedDict()
@@ -75,60 +79,67 @@ class DenialAggregator:
         self._tiebreaker = count()
 
     def aggregate(
-        self, events: Iterable[UsageEvent], licensed: Container[str], now: float
+        self, events: Iterable[UsageEvent], licensed_features: Container[str], now: float
     ) -> tuple[list[UsageEvent], list[CountedEvent]]:
-        """Return the events to list, and what the history counts."""
-        listed, counts = [], []
+        """Return the events to log, without repeated denials, and those to count as usage."""
+        to_log, to_count = [], []
         for event in events:
-            word, feature, user = event.kind, event.feature, str(event.holder["user"])
-            if word == "DENIED":
-                kind = self._get_group(event, now)
-                counts.append(self._count_denial(event, kind, licensed, now))
-                if kind.window_s:
-                    kind.last, kind.repeats = event, kind.repeats + 1
+            event_type, feature, user = event.kind, event.feature, str(event.holder["user"])
+            if event_type == "DENIED":
+                group = self._get_group(event, now)
+                to_count.append(self._count_denial(event, group, licensed_features, now))
+                if group.window_s:
+                    group.last, group.repeats = event, group.repeats + 1
                     continue
-                self._open_window(kind, WINDOW_S, now)
-            elif word == "DEQUEUED" and event.reason:
+                self._open_window(group, WINDOW_S, now)
+            elif event_type == "DEQUEUED" and event.reason:
                 # It has left the queue without a seat.
                 is_capped = self._queued_by_rule.pop(event.checkout.id, None)
                 no_seat = not is_capped and self._record_unserved(_job_key(event), now)
                 if self._queued_as_other.pop(event.checkout.id, None):
                     user = OTHER_USERS
-                counts.append(
-                    CountedEvent(word, feature, user, no_seat, _event_host_key(event, user))
+                to_count.append(
+                    CountedEvent(event_type, feature, user, no_seat, _event_host_key(event, user))
                 )
-            elif word in {"OUT", "QUEUED"}:
-                if word == "QUEUED" and self._get_group(event, now).is_overflow:
+            elif event_type in {"OUT", "QUEUED"}:
+                if event_type == "QUEUED" and self._get_group(event, now).is_overflow:
                     user = OTHER_USERS
                     _cache_put(self._queued_as_other, event.checkout.id, value=True, now=now)
-                counts.append(CountedEvent(word, feature, user, host=_event_host_key(event, user)))
-                if word == "QUEUED" and get_denial_reason(event) not in SHORTAGE_REASONS:
+                to_count.append(
+                    CountedEvent(event_type, feature, user, host=_event_host_key(event, user))
+                )
+                if event_type == "QUEUED" and get_denial_reason(event) not in SHORTAGE_REASONS:
                     _cache_put(self._queued_by_rule, event.checkout.id, value=True, now=now)
-            listed.append(event)
-        return listed, counts
+            to_log.append(event)
+        return to_log, to_count
 
     def pop_summaries(self, now: float, *, flush_all: bool = False) -> list[UsageEvent]:
-        """Return one event for each window that has ended; with ``is_last``, end all."""
-        folded = []
+        """Close expired aggregation windows, and return a summary event for each with repeats.
+
+        While a denial keeps repeating, its window doubles, so that it is logged less and less
+        often. ``flush_all`` closes all windows for good.
+        """
+        summaries = []
         while self._windows and (flush_all or self._windows[0][0] <= now):
-            kind = heappop(self._windows)[2]
-            repeats, window_s = kind.repeats, kind.window_s
-            kind.repeats, kind.window_s = 0, 0.0
+            group = heappop(self._windows)[2]
+            repeats, window_s = group.repeats, group.window_s
+            group.repeats, group.window_s = 0, 0.0
             if repeats:
                 details = {
-                    **kind.last.details,
-                    "others" if kind.is_overflow else "repeats": repeats,
+                    **group.last.details,
+                    "others" if group.is_overflow else "repeats": repeats,
                 }
-                folded.append(replace(kind.last, details=details))
+                summaries.append(replace(group.last, details=details))
                 if not flush_all:
-                    self._open_window(kind, min(2 * window_s, MAX_WINDOW_S), now)
-        return folded
+                    self._open_window(group, min(2 * window_s, MAX_WINDOW_S), now)
+        return summaries
 
-    def _open_window(self, kind: _DenialGroup, window_s: float, now: float) -> None:
-        kind.window_s = window_s
-        heappush(self._windows, (now + window_s, next(self._tiebreaker), kind))
+    def _open_window(self, group: _DenialGroup, window_s: float, now: float) -> None:
+        group.window_s = window_s
+        heappush(self._windows, (now + window_s, next(self._tiebreaker), group))
 
     def _get_group(self, denial: UsageEvent, now: float) -> _DenialGroup:
+        """Find or create the group of identical denials, which share one log entry."""
         holder, address = denial.holder, denial.address
         key: Hashable = (
             denial.feature,
@@ -137,31 +148,43 @@ class DenialAggregator:
             address,
             get_denial_reason(denial),
         )
-        kind = _cache_get(self._groups, key, now)
-        if kind is None and not self._allow_new_group(address, now):
+        group = _cache_get(self._groups, key, now)
+        if group is None and not self._allow_new_group(address, now):
+            # This address has too many distinct denials, so put the rest in one overflow group.
             key = address
-            kind = _cache_get(self._groups, key, now) or _DenialGroup(last=denial, is_overflow=True)
-        return _cache_put(self._groups, key, kind or _DenialGroup(last=denial), now)
+            group = _cache_get(self._groups, key, now) or _DenialGroup(
+                last=denial, is_overflow=True
+            )
+        return _cache_put(self._groups, key, group or _DenialGroup(last=denial), now)
 
     def _allow_new_group(self, address: str, now: float) -> bool:
-        full_at = max(self._refilled_at.get(address, (now, LONG_AGO))[1], now) + WINDOW_S
-        if full_at > now + MAX_NEW_GROUPS * WINDOW_S:
+        refilled_at = max(self._refilled_at.get(address, (now, LONG_AGO))[1], now) + WINDOW_S
+        if refilled_at > now + MAX_NEW_GROUPS * WINDOW_S:
             return False
-        _cache_put(self._refilled_at, address, full_at, now)
+        _cache_put(self._refilled_at, address, refilled_at, now)
         return True
 
     def _count_denial(
-        self, denial: UsageEvent, kind: _DenialGroup, licensed: Container[str], now: float
+        self, denial: UsageEvent, group: _DenialGroup, licensed_features: Container[str], now: float
     ) -> CountedEvent:
-        if denial.feature not in licensed:
+        """Convert a denial into a usage history entry.
+
+        Unlicensed features and users at a flooding address get placeholder names, so that a client
+        cannot create unlimited rows.
+        """
+        if denial.feature not in licensed_features:
             return CountedEvent("DENIED", UNLICENSED, None)
-        user, job = str(denial.holder["user"]), _job_key(denial)
-        if kind.is_overflow:
-            user, job = OTHER_USERS, (denial.feature, denial.address)
+        user = str(denial.holder["user"])
+        job = _job_key(denial)
+        if group.is_overflow:
+            user = OTHER_USERS
+            job = (denial.feature, denial.address)
+        # Count a seat shortage once per client process, however often it retries.
         no_seat = get_denial_reason(denial) in SHORTAGE_REASONS and self._record_unserved(job, now)
         return CountedEvent("DENIED", denial.feature, user, no_seat, _event_host_key(denial, user))
 
     def _record_unserved(self, job: Hashable, now: float) -> bool:
+        """Record that a job got no seat, and return True unless it was counted recently."""
         is_known = _cache_get(self._unserved_jobs, job, now)
         _cache_put(self._unserved_jobs, job, value=True, now=now)
         return not is_known
@@ -173,7 +196,7 @@ def get_denial_reason(denial: UsageEvent) -> str:
 
 
 def _event_host_key(event: UsageEvent, user: str) -> str:
-    """A loop over names must not bring a row for each host either."""
+    """Return an event's `host_key`. Overflow events omit the host name, to bound the row count."""
     return host_key(event.address, "" if user == OTHER_USERS else event.holder.get("host", ""))
 
 
@@ -183,17 +206,17 @@ def _job_key(event: UsageEvent) -> Hashable:
 
 
 def _cache_get(
-    memory: OrderedDict[Hashable, tuple[float, Known]], key: Hashable, now: float
-) -> Known | None:
-    found = memory.get(key)
-    return found[1] if found and now < found[0] + CACHE_TTL_S else None
+    cache: OrderedDict[Hashable, tuple[float, Value]], key: Hashable, now: float
+) -> Value | None:
+    entry = cache.get(key)
+    return entry[1] if entry and now < entry[0] + CACHE_TTL_S else None
 
 
 def _cache_put(
-    memory: OrderedDict[Hashable, tuple[float, Known]], key: Hashable, value: Known, now: float
-) -> Known:
-    memory[key] = now, value
-    memory.move_to_end(key)
-    if len(memory) > MAX_CACHE_ENTRIES:
-        memory.popitem(last=False)
+    cache: OrderedDict[Hashable, tuple[float, Value]], key: Hashable, value: Value, now: float
+) -> Value:
+    cache[key] = now, value
+    cache.move_to_end(key)
+    if len(cache) > MAX_CACHE_ENTRIES:
+        cache.popitem(last=False)
     return value

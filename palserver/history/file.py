@@ -1,4 +1,4 @@
-"""``history.db``: one row for each day, feature and user. All calls block."""
+"""``history.db``: one row per day, feature and user. All calls block."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
 
 HISTORY_FILE = "history.db"
 HOSTS_FILE = "hosts.db"
-"""Has the same tables, with a host in the place of each user, and no rows for all users."""
+"""Uses the same schema, with hosts in the ``user`` column and no `ALL_USERS` rows."""
 
 SCHEMA_VERSION = 1
 
 RETENTION = timedelta(days=400)
-"""A year, and the time to negotiate the next one."""
+"""One year, plus time to negotiate the license renewal."""
 
 MAX_UNWRITTEN_ROWS = 20_000
-"""Rows that wait in memory while the disk is full; the oldest are dropped."""
+"""How many rows are buffered while the disk is full. The oldest are dropped."""
 
 _SCHEMA = f"""
 PRAGMA journal_mode = WAL;
@@ -40,7 +40,7 @@ CREATE TABLE IF NOT EXISTS identity (id TEXT);
 PRAGMA user_version = {SCHEMA_VERSION};
 """
 
-_ADD = """
+_UPSERT_SQL = """
 INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (day, feature, user) DO UPDATE SET
     peak = max(peak, excluded.peak), licensed = max(licensed, excluded.licensed),
@@ -49,7 +49,7 @@ ON CONFLICT (day, feature, user) DO UPDATE SET
     queued = queued + excluded.queued
 """
 
-_READ = """
+_SELECT_SQL = """
 SELECT * FROM days WHERE day BETWEEN :since AND :until AND user = :all
 UNION ALL
 SELECT max(day), feature, user, max(peak), 0, sum(seat_s), sum(checkouts), sum(denials),
@@ -58,22 +58,22 @@ FROM days WHERE day BETWEEN :since AND :until AND user != :all GROUP BY feature,
 """
 
 _NEWER_SCHEMA_ADVICE = (
-    "Install that version again. To begin a new history instead, move history.* away."
+    "Reinstall the newer release, or move the history.* files aside to start a new history."
 )
 
 log = logging.getLogger("palserver")
 
 
 class HistoryDatabase:
-    """Adds rows to the history of a state folder. Seats are served even if that fails.
+    """Writes a usage history file. Failures never stop the server from granting seats.
 
     Attributes:
-        id: Tells this file from one that has replaced it. Empty until `create` has succeeded.
-        on_add: Called with the first day of the rows that have just been written.
+        id: Distinguishes this file from a replacement. Empty until `create` succeeds.
+        on_add: Called after each write with the earliest day that changed.
     """
 
-    def __init__(self, folder: Path, name: str = HISTORY_FILE) -> None:
-        self.path = folder / name
+    def __init__(self, state_dir: Path, name: str = HISTORY_FILE) -> None:
+        self.path = state_dir / name
         self._db: sqlite3.Connection | None = None
         self._unwritten: list[UsageRow] = []
         self.id = ""
@@ -81,35 +81,38 @@ class HistoryDatabase:
 
     @property
     def is_failing(self) -> bool:
-        """Whether the last rows could not be written."""
+        """Whether the last write failed."""
         return bool(self._unwritten)
 
     def add(self, rows: Sequence[UsageRow], wall_s: float) -> None:
-        """Add rows, and delete those that are beyond the retention at ``wall_s``."""
+        """Merge usage rows into the database, and purge those past retention at time ``wall_s``.
+
+        On failure, this logs one warning and buffers the rows for the next call.
+        """
         rows = [*self._unwritten, *rows]
         if not rows:
             return
         try:
             with self._db or self._open() as db:
-                db.executemany(_ADD, rows)
-                oldest = local_day(wall_s) - RETENTION
-                db.execute("DELETE FROM days WHERE day < ?", (oldest.isoformat(),))
+                db.executemany(_UPSERT_SQL, rows)
+                cutoff = local_day(wall_s) - RETENTION
+                db.execute("DELETE FROM days WHERE day < ?", (cutoff.isoformat(),))
             self._unwritten = []
             self.on_add(min(row.day for row in rows))
         except (OSError, sqlite3.Error) as error:
             if not self.is_failing:
-                advice = "Free space on this disk. If the file is damaged, move it away."
+                advice = "Free up disk space. If the file is damaged, move it aside."
                 advice = _write_error_advice(error, self.path) or advice
                 log.warning("Cannot write %s: %s. %s", self.path, error, advice)
             self._unwritten = rows[-MAX_UNWRITTEN_ROWS:]
             self.close()
 
     def create(self) -> None:
-        """Make the file now, for a server that may never be master. `add` reports any failure."""
+        """Create the file and its ID ahead of any write. Failures are left for `add` to report."""
         with suppress(Exception), self._open() as db:
-            new = secrets.token_hex(8)
+            new_id = secrets.token_hex(8)
             db.execute(
-                "INSERT INTO identity SELECT ? WHERE NOT EXISTS (SELECT * FROM identity)", [new]
+                "INSERT INTO identity SELECT ? WHERE NOT EXISTS (SELECT * FROM identity)", [new_id]
             )
             (self.id,) = db.execute("SELECT id FROM identity").fetchone()
         self.close()
@@ -129,21 +132,23 @@ class HistoryDatabase:
 
 
 def read_rows(
-    folder: Path, since: str = "", until: str = "", name: str = HISTORY_FILE
+    state_dir: Path, since: str = "", until: str = "", name: str = HISTORY_FILE
 ) -> list[UsageRow]:
-    """Return the rows from one day to another, such as ``2026-01-31``. Raises ConfigError.
+    """Read the usage history between two ISO dates, inclusive. Raises ConfigError.
 
-    The days of a user are combined: a year of a large site has a million of them.
+    Returns daily totals, plus one row per feature and user for the whole period. Daily rows per
+    user would number a million a year at a large site.
     """
-    path = folder / name
-    if name == HOSTS_FILE and not os.path.exists(path):  # noqa: PTH110 - that one may raise
+    path = state_dir / name
+    # The per-host history is optional.
+    if name == HOSTS_FILE and not os.path.exists(path):  # noqa: PTH110 - Path.exists() may raise
         return []
     try:
-        path.stat()
+        path.stat()  # Fail if the file is missing, instead of letting SQLite create it.
         with closing(sqlite3.connect(path)) as db:
             _check_version(db)
-            chosen = {"since": since, "until": until or date.max.isoformat(), "all": ALL_USERS}
-            return list(map(UsageRow._make, db.execute(_READ, chosen)))
+            parameters = {"since": since, "until": until or date.max.isoformat(), "all": ALL_USERS}
+            return list(map(UsageRow._make, db.execute(_SELECT_SQL, parameters)))
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
@@ -154,15 +159,15 @@ def read_rows(
 
 
 def read_first_day(path: Path) -> str:
-    """Return the oldest day in a file; empty if it has none, or cannot be read."""
-    place = f"{path.absolute().as_uri()}?mode=rw"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
+    """Return the earliest day in a history file, or "" if the file is empty or unreadable."""
+    uri = f"{path.absolute().as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
         return str(db.execute("SELECT min(day) FROM days").fetchone()[0] or "")
     return ""
 
 
 class _NewerSchemaError(sqlite3.DatabaseError):
-    """The file has a later schema."""
+    """The file was written by a newer release."""
 
 
 def _write_error_advice(error: Exception, path: Path) -> str:
@@ -173,4 +178,4 @@ def _write_error_advice(error: Exception, path: Path) -> str:
 
 def _check_version(db: sqlite3.Connection) -> None:
     if db.execute("PRAGMA user_version").fetchone()[0] > SCHEMA_VERSION:
-        raise _NewerSchemaError("a newer palserver has written it")
+        raise _NewerSchemaError("it was written by a newer palserver release")

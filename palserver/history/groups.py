@@ -1,6 +1,6 @@
-"""The use by department: by the GROUP and HOST_GROUP lines of the options file.
+"""Report usage by the options file's GROUP and HOST_GROUP definitions.
 
-The history has users and hosts, and no groups. So a report can apply today's lines to the past.
+The history stores users and hosts rather than groups, so current groups also apply to past usage.
 """
 
 from __future__ import annotations
@@ -26,97 +26,102 @@ NO_GROUP = "(no group)"
 
 
 def has_host_groups(options: OptionsFile | None) -> bool:
-    """Return whether a report by group needs the use by host."""
-    return options is not None and any(each.kind == "HOST_GROUP" for each in options.groups)
+    """Return whether the options define a HOST_GROUP, which requires per-host usage."""
+    return options is not None and any(group.kind == "HOST_GROUP" for group in options.groups)
 
 
 def host_key(address: str, host: object) -> str:
-    """Return what stands for the user in a row by host. A HOST_GROUP may name either part."""
+    """Return the ``user`` value of a per-host row. A HOST_GROUP can match either part."""
     return f"{address} {host}"
 
 
-def save_groups(folder: Path, options: OptionsFile | None) -> None:
-    """Keep the options that are in force, for a report while the server is stopped. Blocks."""
-    with suppress(OSError):  # the history warns of a full disk
+def save_groups(state_dir: Path, options: OptionsFile | None) -> None:
+    """Save the active options, so that reports can use their groups without the server. Blocks."""
+    with suppress(OSError):  # The history database already warns about a full disk.
         if options and options.groups:
-            write_json(folder / GROUPS_FILE, {"version": 1, "options": options.text}, flush=False)
+            write_json(
+                state_dir / GROUPS_FILE, {"version": 1, "options": options.text}, flush=False
+            )
         else:
-            (folder / GROUPS_FILE).unlink(missing_ok=True)
+            (state_dir / GROUPS_FILE).unlink(missing_ok=True)
 
 
-def load_groups(folder: Path) -> OptionsFile:
-    """Return what `save_groups` has kept. Blocks. Raises ConfigError."""
+def load_groups(state_dir: Path) -> OptionsFile:
+    """Load the group definitions that the server saved for reports. Blocks. Raises ConfigError."""
     try:
         return read_options_file(
-            read_json(folder / GROUPS_FILE)["options"].encode(errors="replace")
+            read_json(state_dir / GROUPS_FILE)["options"].encode(errors="replace")
         )
     except FileNotFoundError:
         raise ConfigError(
-            f"The server of {folder} has no GROUP or HOST_GROUP line in force.",
+            f"The server that uses {state_dir} has no active GROUP or HOST_GROUP lines.",
             advice="Add lines such as `GROUP design ann bob` to its options file, and run"
-            " `palserver reread`. A server of 0.3.0 must be upgraded first.",
+            " `palserver reread`. If it runs palserver 0.3.0, upgrade it first.",
         ) from None
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         cause = explain(error) if isinstance(error, OSError) else "it is damaged"
         raise ConfigError(
-            f"Cannot read {folder / GROUPS_FILE}: {cause}.",
-            advice="Run this as the user of the server. `palserver reread` writes the file again.",
+            f"Cannot read {state_dir / GROUPS_FILE}: {cause}.",
+            advice="Run this command as the server's user, or recreate the file with"
+            " `palserver reread`.",
         ) from error
 
 
 def summarize_by_group(
     options: OptionsFile, rows: Sequence[UsageRow], host_rows: Sequence[UsageRow]
 ) -> list[dict[str, Any]]:
-    """Return a line for each feature and group, the most hours first.
+    """Build the report's table of usage per feature and group, with the heaviest usage first.
 
-    A user or host counts in each of its groups. No line has a peak: those of the members do not
-    add up to one.
+    A user or host counts toward each of its groups. There is no peak column, because a group's peak
+    cannot be derived from its members' peaks.
     """
-    all_s = defaultdict[str, float](float)
+    total_s = defaultdict[str, float](float)
     for row in rows:
-        all_s[row.feature] += row.seat_s if row.user == ALL_USERS else 0.0
-    by_user = [row for row in rows if row.user != ALL_USERS]
-    lines = [
+        total_s[row.feature] += row.seat_s if row.user == ALL_USERS else 0.0
+    user_rows = [row for row in rows if row.user != ALL_USERS]
+    table = [
         {
             "feature": feature,
             "type": kind,
             "group": name,
-            "hours": round(sum(row.seat_s for row in own) / HOUR_S, 6),
-            "percent": round(100 * sum(row.seat_s for row in own) / (all_s[feature] or 1), 2),
-            "checkouts": sum(row.checkouts for row in own),
-            "denials": sum(row.denials for row in own),
-            "no_seat": sum(row.no_seat for row in own),
-            "queued": sum(row.queued for row in own),
+            "hours": round(sum(row.seat_s for row in usage) / HOUR_S, 6),
+            "percent": round(100 * sum(row.seat_s for row in usage) / (total_s[feature] or 1), 2),
+            "checkouts": sum(row.checkouts for row in usage),
+            "denials": sum(row.denials for row in usage),
+            "no_seat": sum(row.no_seat for row in usage),
+            "queued": sum(row.queued for row in usage),
         }
-        for kind, members in (("GROUP", by_user), ("HOST_GROUP", host_rows))
-        for (feature, name), own in _sort_into_groups(options, kind, members).items()
+        for kind, member_rows in (("GROUP", user_rows), ("HOST_GROUP", host_rows))
+        for (feature, name), usage in _sort_into_groups(options, kind, member_rows).items()
     ]
-    return sorted(lines, key=lambda e: (e["feature"], e["type"], -e["hours"], e["group"]))
+    return sorted(table, key=lambda row: (row["feature"], row["type"], -row["hours"], row["group"]))
 
 
 def _sort_into_groups(
     options: OptionsFile, kind: str, rows: Iterable[UsageRow]
 ) -> Mapping[tuple[str, str], list[UsageRow]]:
-    """Return the rows by feature and group; nothing if the file has no group of this kind."""
-    targets = [(each.kind, each.name) for each in options.groups if each.kind == kind]
-    matcher, found = make_matcher(options, targets), defaultdict(list)
+    """Bucket usage rows by (feature, group name), for the GROUP or HOST_GROUP definitions."""
+    targets = [(group.kind, group.name) for group in options.groups if group.kind == kind]
+    matcher = make_matcher(options, targets)
+    grouped = defaultdict(list)
 
     @cache
-    def groups_of(member: str) -> list[str]:
+    def find_groups(member: str) -> list[str]:
+        # A member is a user name, or "ADDRESS HOST" in per-host rows.
         address, _, host = member.partition(" ")
-        # As in the rules: the client chooses its host name, so it cannot stand for an address.
+        # Clients report their own host name, so it must not be able to match an IP address.
         host = "" if address and is_like_address(host) else host
         client = {"user": member, "host": host, "address": normalize_ip_address(address)}
         return [name for _, name in matcher.find(client)] or [NO_GROUP]
 
     for row in rows if targets else ():
-        for name in groups_of(row.user):
-            found[row.feature, name].append(row)
-    return found
+        for name in find_groups(row.user):
+            grouped[row.feature, name].append(row)
+    return grouped
 
 
 def check_host_coverage(rows: Sequence[UsageRow], host_rows: Sequence[UsageRow]) -> Iterator[str]:
-    """Say so if a part of the use was recorded without its hosts."""
+    """Yield a report warning if the per-host history accounts for less than the total usage."""
     totals = [row for row in rows if row.user == ALL_USERS]
     lacks_time = (
         sum(row.seat_s for row in host_rows) < 0.99 * sum(row.seat_s for row in totals) - 60

@@ -1,4 +1,4 @@
-"""A report as one HTML file, without scripts, and without anything to load."""
+"""Format a usage report as a self-contained HTML page without scripts."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from html import escape
 
 from palserver.history.report import NO_USAGE_MESSAGE, HistoryReport, ReportRow, format_cell
 
-WIDTH, HEIGHT = 820, 200
-"""Of the area inside the axes of a chart."""
+# The size of a chart's plot area.
+WIDTH = 820
+HEIGHT = 200
 
 MAX_BAR_WIDTH = 40
 
+# Do not change the title: `palserver report` uses it to recognize the files that it wrote.
 _HEAD = """\
 <!doctype html>
 <html lang="en">
@@ -38,83 +40,89 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 <h1>Use of seats</h1>"""
 
 LEGEND = (
-    '<p><span class="peak">&#9632;</span> Peak of the day &emsp;<span class="short">&#9632;</span>'
-    " Peak of a day on which someone found no seat &emsp;<b>- - -</b> Licensed seats</p>"
+    '<p><span class="peak">&#9632;</span> Daily peak &emsp;<span class="short">&#9632;</span>'
+    " Daily peak with a seat shortage &emsp;<b>- - -</b> Licensed seats</p>"
 )
 
 
 def format_html(report: HistoryReport) -> str:
-    """Return the page: all features in a table, then the chart, users and days of each."""
-    parts = [_HEAD, *(f"<p><strong>{escape(each)}</strong></p>" for each in report.missing)]
+    """Render a usage report as HTML: an overview, then a chart and tables for each feature."""
+    parts = [_HEAD, *(f"<p><strong>{escape(warning)}</strong></p>" for warning in report.missing)]
     if not report.features:
         return "\n".join([*parts, f"<p>{NO_USAGE_MESSAGE}</p>", ""])
     parts += [f"<p>{report.since} to {report.until}</p>", *_render_table(report.features)]
-    users, groups = split_by_feature(report.users), split_by_feature(report.groups or ())
+    users = split_by_feature(report.users)
+    groups = split_by_feature(report.groups or ())
     for feature, days in split_by_feature(report.days).items():
         parts.append(f"<h2>{escape(format_cell(feature))}</h2>")
         if any(day["limit"] or day["peak"] for day in days):
             parts += [LEGEND, *render_chart(days)]
-        for by, lines in (("group", groups[feature]), ("user", users[feature]), ("day", days)):
-            if lines:
-                is_open = " open" if len(lines) <= 15 else ""
-                summary = f"<details{is_open}><summary>By {by} ({len(lines)})</summary>"
-                parts += [summary, *_render_table(lines), "</details>"]
+        for grouping, rows in (("group", groups[feature]), ("user", users[feature]), ("day", days)):
+            if rows:
+                # Long tables start collapsed.
+                open_attribute = " open" if len(rows) <= 15 else ""
+                summary = f"<details{open_attribute}><summary>By {grouping} ({len(rows)})</summary>"
+                parts += [summary, *_render_table(rows), "</details>"]
     return "\n".join([*parts, ""])
 
 
-def split_by_feature(lines: Sequence[ReportRow]) -> dict[str, list[ReportRow]]:
-    """Group the lines of a table."""
-    found = defaultdict(list)
-    for line in map(dict, lines):
-        found[line.pop("feature")].append(line)
-    return found
+def split_by_feature(rows: Sequence[ReportRow]) -> dict[str, list[ReportRow]]:
+    """Split a table into one table per feature, without the feature column."""
+    by_feature = defaultdict(list)
+    for row in map(dict, rows):
+        by_feature[row.pop("feature")].append(row)
+    return by_feature
 
 
-def _render_table(lines: Sequence[ReportRow]) -> Iterator[str]:
-    kinds = {name: ' class="text"' * isinstance(value, str) for name, value in lines[0].items()}
+def _render_table(rows: Sequence[ReportRow]) -> Iterator[str]:
+    attributes = {name: ' class="text"' * isinstance(value, str) for name, value in rows[0].items()}
     yield "<div><table><tr>"
-    yield "".join(f"<th{kind}>{name.replace('_', ' ')}" for name, kind in kinds.items())
-    for line in lines:
-        cells = (f"<td{kind}>{escape(format_cell(line[name]))}" for name, kind in kinds.items())
+    yield "".join(f"<th{attr}>{name.replace('_', ' ')}" for name, attr in attributes.items())
+    for row in rows:
+        cells = (f"<td{attr}>{escape(format_cell(row[name]))}" for name, attr in attributes.items())
         yield "<tr>" + "".join(cells)
     yield "</table></div>"
 
 
 def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
-    """Draw a bar for the peak of each day, and the limit as a line. The console has it too."""
-    numbers = [date.fromisoformat(day["day"]).toordinal() for day in days]
-    span = numbers[-1] - numbers[0] + 1
+    """Yield an SVG chart with a bar for each day's peak usage and a line for the seat limit."""
+    ordinals = [date.fromisoformat(day["day"]).toordinal() for day in days]
+    day_count = ordinals[-1] - ordinals[0] + 1
     highest = max(max(day["peak"], day["limit"]) for day in days)
     step = _round_step(highest / 5)
-    top = (highest // step + 1) * step
-    day_width, seat_height = WIDTH / span, HEIGHT / top
+    axis_max = (highest // step + 1) * step
+    day_width = WIDTH / day_count
+    seat_height = HEIGHT / axis_max
     yield (
         f'<div><svg viewBox="-60 -10 {WIDTH + 100} {HEIGHT + 40}" role="img"'
-        ' aria-label="Peak use of each day against the licensed seats">'
+        ' aria-label="Daily peak usage compared with licensed seats">'
     )
-    for seats in range(0, top + 1, step):
+    for seats in range(0, axis_max + 1, step):
         y = HEIGHT - seats * seat_height
         yield f'<path class="grid" d="M0 {y:.1f}H{WIDTH}"/>'
         yield f'<text x="-8" y="{y + 4:.1f}" text-anchor="end">{seats}</text>'
-    for offset in range(0, span, math.ceil(span / 7)):
-        x, label = (offset + 0.5) * day_width, date.fromordinal(numbers[0] + offset)
+    for offset in range(0, day_count, math.ceil(day_count / 7)):
+        x = (offset + 0.5) * day_width
+        label = date.fromordinal(ordinals[0] + offset)
         yield f'<text x="{x:.1f}" y="{HEIGHT + 20}" text-anchor="middle">{label}</text>'
-    limit, width = [], min(0.8 * day_width, MAX_BAR_WIDTH)
-    for number, day in zip(numbers, days, strict=True):
-        x, height = (number - numbers[0]) * day_width, day["peak"] * seat_height
-        kind = "short" if day["no_seat"] or day["queued"] else "peak"
+    limit_path = []
+    width = min(0.8 * day_width, MAX_BAR_WIDTH)
+    for ordinal, day in zip(ordinals, days, strict=True):
+        x = (ordinal - ordinals[0]) * day_width
+        height = day["peak"] * seat_height
+        css = "short" if day["no_seat"] or day["queued"] else "peak"
         title = "{day}: {peak} of {limit} seats, {no_seat} unserved, {queued} queued".format_map(
             day
         )
         yield (
-            f'<rect class="{kind}" x="{x + (day_width - width) / 2:.2f}" y="{HEIGHT - height:.1f}"'
+            f'<rect class="{css}" x="{x + (day_width - width) / 2:.2f}" y="{HEIGHT - height:.1f}"'
             f' width="{width:.2f}" height="{height:.1f}"><title>{title}</title></rect>'
         )
-        limit.append(f"{x:.2f} {HEIGHT - day['limit'] * seat_height:.1f}h{day_width:.2f}")
-    yield f'<path class="limit" d="M{"L".join(limit)}"/></svg></div>'
+        limit_path.append(f"{x:.2f} {HEIGHT - day['limit'] * seat_height:.1f}h{day_width:.2f}")
+    yield f'<path class="limit" d="M{"L".join(limit_path)}"/></svg></div>'
 
 
-def _round_step(least: float) -> int:
-    """Return the first of 1, 2, 5, 10, 20 and so on that is not below ``least``."""
-    power: int = 10 ** (len(str(int(least))) - 1)
-    return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= least)
+def _round_step(minimum: float) -> int:
+    """Round an axis step up to the next of 1, 2, 5, 10, 20 and so on."""
+    power: int = 10 ** (len(str(int(minimum))) - 1)
+    return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= minimum)

@@ -1,4 +1,4 @@
-"""Feed the history with what a master does, outside of its requests and in short steps."""
+"""Record the master's activity in the usage history, in small batches outside request handling."""
 
 from __future__ import annotations
 
@@ -20,36 +20,37 @@ from palserver.model.seats import Record, SeatRecord
 from palserver.state_dir.error_suppressor import ErrorSuppressor
 
 STEPS_PER_BATCH = 500
-"""A few milliseconds of the event loop."""
+"""A batch blocks the event loop for a few milliseconds."""
 
 Change = tuple[Record | None, int]
-"""A record that left the table (-1), or entered it (1)."""
+"""A record, and whether it was added to (1) or removed from (-1) the seat table."""
 
 
 class UsageRecorder:
-    """Notes events at once, and counts and writes them in `flush`.
+    """Queues seat changes and events as they happen, and counts and writes them in `flush`.
 
-    Use is counted from the seat table and not from the events, so shared seats count once, and
-    lingering ones until they are free. Hours are elapsed time, so a jump of the clock adds none.
+    Usage is derived from the seat table rather than from events, so shared seats count once and
+    lingering seats count until they are free. Durations are unaffected by wall clock jumps.
     """
 
-    def __init__(self, folder: Path, trust: ClockJumpMonitor) -> None:
-        self.user_history, self.host_history = (
-            HistoryDatabase(folder),
-            HistoryDatabase(folder, HOSTS_FILE),
-        )
-        self._trust, self._epoch_s = trust, trust.local.trusted_s
-        # Hosts are always counted, so that a reread with the first HOST_GROUP knows their seats.
-        self._by_user, self._by_host = UsageCounter(), UsageCounter()
-        self._writes_hosts = False
-        self._limits: Mapping[str, int] = {}
-        # Each job yields after each of its steps.
+    def __init__(self, state_dir: Path, clock_monitor: ClockJumpMonitor) -> None:
+        """Set up the per-user and per-host usage counters and their databases."""
+        self.user_history = HistoryDatabase(state_dir)
+        self.host_history = HistoryDatabase(state_dir, HOSTS_FILE)
+        self._clock_monitor = clock_monitor
+        self._epoch_s = clock_monitor.local.trusted_s  # Converts monotonic time to Unix time.
+        self._by_user = UsageCounter()
+        # Hosts are counted even when not persisted, since a config reload may enable that.
+        self._by_host = UsageCounter()
+        self._persist_hosts = False
+        self._limits: Mapping[str, int] = {}  # Licensed seats per feature.
+        # Pending work, as generators that `flush` advances in small batches.
         self._jobs: deque[Iterator[None]] = deque()
         self.suppress_errors = ErrorSuppressor("the usage history")
 
     @property
     def is_failing(self) -> bool:
-        """Whether the last rows could not be written."""
+        """Whether recent usage could not be recorded."""
         return (
             self.user_history.is_failing
             or self.host_history.is_failing
@@ -57,8 +58,8 @@ class UsageRecorder:
         )
 
     def configure(self, options: OptionsFile | None) -> None:
-        """Keep what a report by the groups of these options needs."""
-        self._writes_hosts = has_host_groups(options)
+        """Save the group definitions for reports, and enable the host history if they need it."""
+        self._persist_hosts = has_host_groups(options)
         with self.suppress_errors:
             save_groups(self.user_history.path.parent, options)
 
@@ -69,30 +70,33 @@ class UsageRecorder:
             self.host_history.close()
 
     def begin_term(self, records: Sequence[Record]) -> None:
-        """Count the seats of this table from now on."""
+        """Start counting the seats that are already held when this server becomes master."""
         self.record(((record, 1) for record in records), ())
 
-    def record(self, changes: Iterable[Change], counts: Iterable[CountedEvent]) -> None:
-        """Note what has just been stored or answered."""
-        self._jobs.append(self._count(changes, counts, self._now_s()))
+    def record(self, changes: Iterable[Change], events: Iterable[CountedEvent]) -> None:
+        """Timestamp seat table changes and events, and queue them for `flush`."""
+        self._jobs.append(self._count(changes, events, self._now_s()))
 
     def accrue_time(self, limits: Mapping[str, int], *, end_term: bool = False) -> None:
-        """Count the time of held seats until now; ``is_last`` at the end of a term."""
+        """Count held seats up to now. With ``end_term``, stop counting them afterward."""
         self._limits = limits
         self._jobs.append(self._accrue_time(limits, self._now_s(), end_term=end_term))
 
     def sync_clock(self) -> None:
-        """Date what follows by the clock that is trusted now."""
-        if abs(step_s := self._trust.local.trusted_s - self._epoch_s) > 1:
+        """Follow a change of the trusted clock, without counting the jump as usage."""
+        if abs(jump_s := self._clock_monitor.local.trusted_s - self._epoch_s) > 1:
             self.accrue_time(self._limits)
-            self._jobs.append(self._shift(step_s))
-            self._epoch_s += step_s
+            self._jobs.append(self._shift_clock(jump_s))
+            self._epoch_s += jump_s
 
     async def flush(self) -> None:
-        """Count and write all that was noted before this call."""
+        """Run the jobs queued so far, and write the resulting usage to the history databases.
+
+        Jobs are generators, which are advanced in batches to keep the event loop responsive.
+        """
         steps = 0
         for _ in range(len(self._jobs)):
-            # Another call may work on the same jobs while this one sleeps.
+            # A concurrent flush may drain the queue while this one is suspended.
             while self._jobs:
                 with self.suppress_errors:
                     steps += len(list(islice(self._jobs[0], STEPS_PER_BATCH - steps)))
@@ -108,42 +112,48 @@ class UsageRecorder:
         return self._epoch_s + clock.elapsed_s()
 
     def _write(self) -> None:
-        wall_s = self._trust.safe_epoch_s + clock.elapsed_s()
+        wall_s = self._clock_monitor.safe_epoch_s + clock.elapsed_s()
         with self.suppress_errors:
             host_rows = self._by_host.pop_rows()
             self.user_history.add(self._by_user.pop_rows(), wall_s)
-            self.host_history.add(host_rows if self._writes_hosts else (), wall_s)
+            self.host_history.add(host_rows if self._persist_hosts else (), wall_s)
 
-    def _shift(self, seconds: float) -> Iterator[None]:
+    def _shift_clock(self, seconds: float) -> Iterator[None]:
         self._by_user.shift_clock(seconds)
         self._by_host.shift_clock(seconds)
         yield
 
     def _count(
-        self, changes: Iterable[Change], counts: Iterable[CountedEvent], at_s: float
+        self, changes: Iterable[Change], events: Iterable[CountedEvent], at_s: float
     ) -> Iterator[None]:
-        for record, seats in changes:
-            # Pools with a blank in their name are not features: the wait queue, for one.
+        """Add seat changes and events to the usage counters, yielding so the caller can pause."""
+        for record, delta in changes:
+            # Names with a space are internal pools, such as the wait queue, rather than features.
             if isinstance(record, SeatRecord) and record.grant and " " not in record.feature:
-                client = record.grant.holder_with_metadata
-                host = host_key(client.get(ADDRESS_KEY, ""), client.get("host", ""))
-                self._by_host.adjust_seats(record.feature, host, seats, at_s)
-                self._by_user.adjust_seats(record.feature, client["user"], seats, at_s)
-                self._by_user.adjust_seats(record.feature, ALL_USERS, seats, at_s)
+                holder = record.grant.holder_with_metadata
+                host = host_key(holder.get(ADDRESS_KEY, ""), holder.get("host", ""))
+                self._by_host.adjust_seats(record.feature, host, delta, at_s)
+                self._by_user.adjust_seats(record.feature, holder["user"], delta, at_s)
+                self._by_user.adjust_seats(record.feature, ALL_USERS, delta, at_s)
                 yield
-        for word, feature, user, no_seat, host in counts:
+        for event_type, feature, user, no_seat, host in events:
             if host:
-                self._by_host.count_event(feature, host, word, at_s, no_seat=no_seat)
+                self._by_host.count_event(feature, host, event_type, at_s, no_seat=no_seat)
             for each in (ALL_USERS,) if user is None else (user, ALL_USERS):
-                self._by_user.count_event(feature, each, word, at_s, no_seat=no_seat)
+                self._by_user.count_event(feature, each, event_type, at_s, no_seat=no_seat)
             yield
 
     def _accrue_time(
         self, limits: Mapping[str, int], at_s: float, *, end_term: bool
     ) -> Iterator[None]:
-        for tally in (self._by_user, self._by_host):
-            for feature, user in list(tally.held):
-                tally.adjust_seats(feature, user, 0, at_s)
+        """Count the usage time of all held seats up to ``at_s``, yielding so the caller can pause.
+
+        ``limits`` has the licensed seats per feature. ``end_term`` stops counting the seats,
+        because this server is stepping down as master.
+        """
+        for counter in (self._by_user, self._by_host):
+            for feature, user in list(counter.held):
+                counter.adjust_seats(feature, user, delta=0, at_s=at_s)
                 yield
         self._by_user.set_limits(limits, at_s)
         if end_term:

@@ -1,4 +1,4 @@
-"""Sum the history up by feature, user and day, and write that as text or CSV."""
+"""Summarize the usage history by feature, user and day, and format it as text or CSV."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from palserver.model.timing import HOUR_S
 
 ReportRow = dict[str, Any]
 
-NO_USAGE_MESSAGE = "No use is recorded for this period."
+NO_USAGE_MESSAGE = "No usage was recorded for this period."
 
 CSV_COLUMNS = (
     "by feature user day limit peak hours checkouts denials no_seat queued days_at_limit".split()
@@ -30,7 +30,10 @@ CSV_COLUMNS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryReport:
-    """Tables of the same use; ``groups`` only if asked for. ``missing`` says what they lack."""
+    """A usage report's tables. ``missing`` holds warnings about incomplete data.
+
+    ``groups`` is None unless requested. The field names are the keys of the JSON output.
+    """
 
     since: str | None
     until: str | None
@@ -41,67 +44,81 @@ class HistoryReport:
     groups: list[ReportRow] | None = None
 
     def tables(self) -> dict[str, list[ReportRow]]:
-        """Return the tables by what they group."""
+        """Return the tables, keyed by their grouping."""
         tables = {"feature": self.features, "user": self.users, "day": self.days}
         return tables if self.groups is None else tables | {"group": self.groups}
 
 
 def summarize(rows: Sequence[UsageRow], missing: Iterable[str] = ()) -> HistoryReport:
-    """Return the report of these rows, which may come from several servers."""
+    """Aggregate usage rows from one or more servers into tables by feature, user and day.
+
+    ``missing`` holds warnings about incomplete data, which are passed through.
+    """
     totals = [row for row in rows if row.user == ALL_USERS]
-    days, features = _aggregate(totals, "feature", "day"), _aggregate(totals, "feature")
+    days = _aggregate(totals, "feature", "day")
+    features = _aggregate(totals, "feature")
     users = _aggregate([row for row in rows if row.user != ALL_USERS], "feature", "user")
-    last_limit = {line["feature"]: line["limit"] for line in days}
-    full = Counter(line["feature"] for line in days if line["peak"] >= line["limit"] > 0)
-    for line in features:
-        line.update(limit=last_limit[line["feature"]], days_at_limit=full[line["feature"]])
-    for line in users:
-        del line["limit"]
+    last_limit = {day["feature"]: day["limit"] for day in days}
+    days_at_limit = Counter(day["feature"] for day in days if day["peak"] >= day["limit"] > 0)
+    for entry in features:
+        entry.update(
+            limit=last_limit[entry["feature"]], days_at_limit=days_at_limit[entry["feature"]]
+        )
+    for entry in users:
+        del entry["limit"]
     return HistoryReport(
         since=min((row.day for row in totals), default=None),
         until=max((row.day for row in totals), default=None),
         features=features,
-        users=sorted(users, key=lambda line: (line["feature"], -line["hours"])),
+        users=sorted(users, key=lambda entry: (entry["feature"], -entry["hours"])),
         days=days,
         missing=list(missing),
     )
 
 
 def build_report(
-    folder: Path,
-    others: Mapping[str, Any],
+    state_dir: Path,
+    peer_history: Mapping[str, Any],
     since: str,
     until: str,
     options: OptionsFile | None = None,
 ) -> HistoryReport:
-    """Return the report of a state folder and of what the ``history`` command gave. Blocks.
+    """Build a usage report from the local history and that of the other servers. Blocks.
 
-    With ``options``, it also has the use by their groups.
+    ``peer_history`` is the result of the ``history`` admin command. If ``options`` is given, the
+    report also breaks usage down by the groups that it defines.
     """
-    theirs, missing = list(map(UsageRow._make, others["rows"])), list(others["missing"])
+    peer_rows, warnings = (
+        list(map(UsageRow._make, peer_history["rows"])),
+        list(peer_history["missing"]),
+    )
     # A server of 0.2.0 ignores ``until``, and dates the sum of each user by its last day.
-    if any(row.day > until > "" and row.user != ALL_USERS for row in theirs):
-        missing.append("The table by user lacks some use: a server runs an older palserver.")
-    rows = read_rows(folder, since, until) + [row for row in theirs if not row.day > until > ""]
+    if any(row.day > until > "" and row.user != ALL_USERS for row in peer_rows):
+        warnings.append("The table by user lacks some use: a server runs an older palserver.")
+    rows = read_rows(state_dir, since, until) + [
+        row for row in peer_rows if not row.day > until > ""
+    ]
     if options is None:
-        return summarize(rows, missing)
-    hosts: list[UsageRow] = []
+        return summarize(rows, warnings)
+    host_rows: list[UsageRow] = []
     if has_host_groups(options):
-        hosts = [
-            *read_rows(folder, since, until, HOSTS_FILE),
-            *map(UsageRow._make, others.get("host_rows", ())),
+        host_rows = [
+            *read_rows(state_dir, since, until, HOSTS_FILE),
+            *map(UsageRow._make, peer_history.get("host_rows", ())),
         ]
-        missing += check_host_coverage(rows, hosts)
-    return replace(summarize(rows, missing), groups=summarize_by_group(options, rows, hosts))
+        warnings += check_host_coverage(rows, host_rows)
+    return replace(summarize(rows, warnings), groups=summarize_by_group(options, rows, host_rows))
 
 
-def _aggregate(rows: Iterable[UsageRow], *names: str) -> list[ReportRow]:
-    groups, key = defaultdict(list), attrgetter(*names)
+def _aggregate(rows: Iterable[UsageRow], *group_by: str) -> list[ReportRow]:
+    """Total the usage rows by the given fields, like SQL's GROUP BY, to form a report table."""
+    groups = defaultdict(list)
+    key = attrgetter(*group_by)
     for row in rows:
         groups[key(row)].append(row)
     return [
         {
-            **{name: getattr(group[0], name) for name in names},
+            **{name: getattr(group[0], name) for name in group_by},
             "limit": max(row.limit for row in group),
             "peak": max(row.peak for row in group),
             "hours": round(sum(row.seat_s for row in group) / HOUR_S, 6),
@@ -115,7 +132,7 @@ def _aggregate(rows: Iterable[UsageRow], *names: str) -> list[ReportRow]:
 
 
 def format_cell(value: object) -> str:
-    """Return a value for a reader."""
+    """Format a table value for display."""
     return (
         f"{value:.2f}"
         if isinstance(value, float)
@@ -124,39 +141,40 @@ def format_cell(value: object) -> str:
 
 
 def format_text(report: HistoryReport) -> str:
-    """Return the tables in columns."""
+    """Format a usage report as plain-text tables with aligned columns."""
     if not report.features:
         return NO_USAGE_MESSAGE
-    parts = [f"Use of seats from {report.since} to {report.until}"]
-    for by, lines in report.tables().items():
-        if lines:
-            columns = [_format_column(name, [line[name] for line in lines]) for name in lines[0]]
-            parts += ["", f"By {by}", *map("  ".join, zip(*columns, strict=True))]
+    parts = [f"Seat usage from {report.since} to {report.until}"]
+    for grouping, rows in report.tables().items():
+        if rows:
+            columns = [_format_column(name, [row[name] for row in rows]) for name in rows[0]]
+            parts += ["", f"By {grouping}", *map("  ".join, zip(*columns, strict=True))]
     return "\n".join(parts)
 
 
 def _format_column(name: str, values: Sequence[object]) -> list[str]:
     cells = [name.replace("_", " "), *map(format_cell, values)]
-    align, width = str.ljust if isinstance(values[0], str) else str.rjust, max(map(len, cells))
+    align = str.ljust if isinstance(values[0], str) else str.rjust
+    width = max(map(len, cells))
     return [align(cell, width) for cell in cells]
 
 
 def format_csv(report: HistoryReport) -> str:
-    """Return all tables as one; the column ``by`` tells them apart."""
+    """Format a usage report as a single CSV table, whose ``by`` column names the grouping."""
     text = io.StringIO()
-    # All text is quoted: where the separator is a semicolon, one in a name would start a cell.
     columns = CSV_COLUMNS + ([] if report.groups is None else ["type", "group", "percent"])
+    # Quote all text, because spreadsheets in some locales would split a name at a semicolon.
     writer = csv.DictWriter(text, columns, quoting=csv.QUOTE_NONNUMERIC)
     writer.writeheader()
-    for by, lines in report.tables().items():
-        for line in lines:
+    for grouping, rows in report.tables().items():
+        for row in rows:
             writer.writerow(
-                {"by": by} | {name: _escape_formula(value) for name, value in line.items()}
+                {"by": grouping} | {name: _escape_formula(value) for name, value in row.items()}
             )
     return text.getvalue()
 
 
 def _escape_formula(value: object) -> object:
-    """Put an apostrophe before text that a spreadsheet would take for a formula."""
+    """Prevent CSV injection by escaping text that a spreadsheet would evaluate as a formula."""
     is_formula = isinstance(value, str) and value.lstrip().startswith(("=", "+", "-", "@"))
     return f"'{value}" if is_formula else value

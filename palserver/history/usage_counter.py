@@ -1,4 +1,4 @@
-"""Count the use of seats by day, feature and user. Days are those of the server's time zone."""
+"""Count seat usage by day, feature and user, in the server's time zone."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from operator import attrgetter
 from typing import NamedTuple
 
 ALL_USERS = ""
-"""The user in the row of a whole feature. The protocol allows no such name."""
+"""The user name on a feature's total row. The protocol does not allow empty names."""
 
 
 class UsageRow(NamedTuple):
-    """The use of a feature by one user, or by all, on one day.
+    """One day's usage of a feature, by one user or by `ALL_USERS`.
 
-    Rows with the same first three members combine: ``peak`` and ``limit`` by their maximum, the
-    others by their sum. ``limit`` counts the licensed seats, ``no_seat`` the jobs that were
-    denied or gave up waiting, and that more seats would have served.
+    Rows with the same day, feature and user are merged by taking the maximum of ``peak`` and
+    ``limit``, and the sum of the `counters`.
+
+    Attributes:
+        limit: The number of licensed seats.
+        no_seat: The jobs that were denied or stopped waiting because of a seat shortage.
     """
 
     day: str
@@ -36,73 +39,80 @@ class _DailyTotals:
 
     def __init__(self, limit: int) -> None:
         self.peak = self.checkouts = self.denials = self.no_seat = self.queued = 0
-        self.limit, self.seat_s = limit, 0.0
+        self.limit = limit
+        self.seat_s = 0.0
 
 
-_values = attrgetter(*UsageRow._fields[3:])
+_get_row_values = attrgetter(*UsageRow._fields[3:])
 
 
 class UsageCounter:
-    """Who holds how many seats, and the sums that `take_rows` has not taken yet.
-
-    Times are seconds since 1970.
+    """Accumulates daily usage totals until `pop_rows` collects them. Times are Unix timestamps.
 
     Attributes:
-        held: By feature and user, the seats, and until when their time is counted.
+        held: Maps (feature, user) to the seats held and the time up to which they are counted.
     """
 
     def __init__(self) -> None:
         self.held: dict[tuple[str, str], tuple[int, float]] = {}
         self._totals: dict[tuple[str, str, str], _DailyTotals] = {}
         self._limits: Mapping[str, int] = {}
-        self._day, self._day_start_s, self._day_end_s = "", 0.0, 0.0
+        self._day = ""
+        self._day_start_s = 0.0
+        self._day_end_s = 0.0
 
-    def adjust_seats(self, feature: str, user: str, seats: int, at_s: float) -> None:
-        """Count the time until ``at_s``, and add ``seats``, which may be negative."""
+    def adjust_seats(self, feature: str, user: str, delta: int, at_s: float) -> None:
+        """Change a user's seat count by ``delta``, updating the daily usage time and peak."""
         held, since_s = self.held.pop((feature, user), (0, at_s))
+        # First count the time since the last change, splitting it at each midnight.
         while since_s < at_s:
-            sums = self._select_day_totals(feature, user, since_s)
-            sums.seat_s += held * (min(at_s, self._day_end_s) - since_s)
-            sums.peak = max(sums.peak, held)
+            totals = self._select_day_totals(feature, user, since_s)
+            totals.seat_s += held * (min(at_s, self._day_end_s) - since_s)
+            totals.peak = max(totals.peak, held)
             since_s = self._day_end_s
-        held += seats
+        held += delta
         if held > 0:
             self.held[feature, user] = held, at_s
-        if seats > 0:
-            sums = self._select_day_totals(feature, user, at_s)
-            sums.peak = max(sums.peak, held)
+        if delta > 0:
+            totals = self._select_day_totals(feature, user, at_s)
+            totals.peak = max(totals.peak, held)
 
     def shift_clock(self, seconds: float) -> None:
-        """Go on by a clock that is ahead of the last one by so much, and count no time for that."""
+        """Adjust for a clock jump of ``seconds``, so that it does not count as usage."""
         self.held = {key: (seats, since_s + seconds) for key, (seats, since_s) in self.held.items()}
 
     def count_event(
-        self, feature: str, user: str, word: str, at_s: float, *, no_seat: bool
+        self, feature: str, user: str, event_type: str, at_s: float, *, no_seat: bool
     ) -> None:
-        """Count an event, given by its word in the debug log."""
-        sums = self._select_day_totals(feature, user, at_s)
-        sums.checkouts += word == "OUT"
-        sums.denials += word == "DENIED"
-        sums.no_seat += no_seat
-        sums.queued += word == "QUEUED"
+        """Count an event. ``event_type`` is its keyword in the debug log."""
+        totals = self._select_day_totals(feature, user, at_s)
+        totals.checkouts += event_type == "OUT"
+        totals.denials += event_type == "DENIED"
+        totals.no_seat += no_seat
+        totals.queued += event_type == "QUEUED"
 
     def set_limits(self, limits: Mapping[str, int], at_s: float) -> None:
-        """Note the licensed seats of each feature, also for the days that follow."""
+        """Record each feature's licensed seats, for this day and the following ones."""
         self._limits = limits
         for feature, limit in limits.items():
-            sums = self._select_day_totals(feature, ALL_USERS, at_s)
-            sums.limit = max(sums.limit, limit)
+            totals = self._select_day_totals(feature, ALL_USERS, at_s)
+            totals.limit = max(totals.limit, limit)
 
     def pop_rows(self) -> list[UsageRow]:
-        """Return what was counted since the last call."""
-        taken, self._totals = self._totals, {}
-        return [UsageRow._make(key + _values(sums)) for key, sums in taken.items()]
+        """Return and reset the totals accumulated since the last call."""
+        pending, self._totals = self._totals, {}
+        return [UsageRow._make(key + _get_row_values(totals)) for key, totals in pending.items()]
 
     def _select_day_totals(self, feature: str, user: str, at_s: float) -> _DailyTotals:
+        """Return a user's totals for the local day that contains ``at_s``, creating them if needed.
+
+        The day's boundaries are cached, both for speed and for the caller to use.
+        """
         if not self._day_start_s <= at_s < self._day_end_s:
             day = local_day(at_s)
             midnight = datetime.combine(day, time())
-            self._day, self._day_start_s = day.isoformat(), midnight.timestamp()
+            self._day = day.isoformat()
+            self._day_start_s = midnight.timestamp()
             self._day_end_s = (midnight + timedelta(days=1)).timestamp()
         key = self._day, feature, user
         if key not in self._totals:
@@ -113,5 +123,5 @@ class UsageCounter:
 
 
 def local_day(at_s: float) -> date:
-    """Return the day of a time, in seconds since 1970."""
+    """Return the local date of a Unix timestamp."""
     return datetime.fromtimestamp(at_s, UTC).astimezone().date()

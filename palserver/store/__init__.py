@@ -1,5 +1,9 @@
 """The seat storage interface and its SQLite implementation.
 
-`base` has the interface. `sqlite` implements it for a single server, on the file of `seat_file`.
-The store of three servers is `palserver.triad.store`.
+Triads use `palserver.triad.store` instead.
+
+    base.py       the `SeatStore` interface
+    sqlite.py     the store of a standalone server
+    deferred.py   a wrapper that opens that store only when the server starts serving
+    seat_file.py  the ``seats.db`` database and its integrity checks
 """

@@ -1,4 +1,4 @@
-"""What a server needs from the place that keeps its seats and says who is master."""
+"""The interface for seat storage and master election."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from palserver.model.seats import Record, SeatTable
 
 
 class StoreError(PalError):
-    """A write failed, or it is unknown whether it happened. The table must be loaded again."""
+    """A write failed or its outcome is unknown, so the seat table must be reloaded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterTerm:
-    """A period in which this server is master, with the seats that it starts from.
+    """A period during which this server is master, and its initial seat table.
 
     Attributes:
-        number: Goes into each reply. Clients ignore a master with a lower one than they have seen.
-        table: The stored seats, dated by `clock.elapsed_s`. The master changes it from now on.
-        is_read_only: The store cannot write. Held seats are renewed, and nothing else changes.
+        number: Sent in every response. Clients ignore a master once they have seen a higher term.
+        table: The stored seats, with times from `clock.elapsed_s`. The master takes ownership.
+        is_read_only: Whether the store cannot write, so that only renewals are possible.
     """
 
     number: int
@@ -33,23 +33,23 @@ class MasterTerm:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
-    """What a store knows of its cluster now, for the status reply.
+    """A snapshot of the cluster's state, for status responses.
 
     Attributes:
-        cluster: The id by which clients tell this pool of seats from another one.
-        term: The number of the latest term.
-        master: The role of the server that is master, if one is known.
-        quorum: Whether enough servers are present to have a master.
-        cause: Why nobody serves, unless that is just the absence of the other servers.
-        hears: The roles of the other servers that are present.
-        failover_s: How long it can take until a lost master has a successor.
-        heartbeat_interval_s: The HEARTBEAT_INTERVAL that is in effect.
-        alerts: What needs the administrator's attention now.
-        advice: What should be improved some day; unlike an alert, it calls nobody.
-        has_other_keys: Whether the access keys of this server differ from the master's.
-        gives_way_to: The ``port@host`` of the servers because of which no master is elected.
-        lone_term: The highest term in which a server of the triad was seen to serve alone.
-        is_ready: Whether this server does its part in surviving the loss of the master.
+        cluster: The ID by which clients distinguish this cluster from others.
+        term: The latest term number.
+        master: The master's role, if known.
+        quorum: Whether enough servers are up to elect a master.
+        cause: Why no server is serving, unless the peers are simply down.
+        reachable_peers: The roles of the other servers that are up.
+        failover_s: The maximum time to replace a failed master.
+        heartbeat_interval_s: The effective HEARTBEAT_INTERVAL.
+        alerts: Problems that need the administrator's attention now.
+        advice: Recommendations that are not urgent enough for an alert.
+        has_access_key_mismatch: Whether this server's access keys differ from the master's.
+        yields_to: The ``port@host`` of each server whose presence blocks the election.
+        standalone_term: The highest term in which a triad server was seen running standalone.
+        is_ready: Whether this server is ready for a failover.
     """
 
     cluster: str
@@ -69,36 +69,36 @@ class ClusterView:
 
 
 class SeatStore(Protocol):
-    """Tells a server when it is master, and stores the seat records that it writes then.
+    """Decides when a server is master, and persists the seat records that it writes.
 
-    It is used on one event loop.
+    All calls must come from the same event loop.
 
     Attributes:
-        on_change: Set by the server. The store calls it when `view` or `is_master` has changed.
+        on_change: Set by the server, and called when `view` or `is_master` changes.
     """
 
     on_change: Callable[[], None]
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
-        """End the last term, if any, and wait until this server is master. May be cancelled.
+        """End the current term, if any, and wait until this server is master. May be cancelled.
 
-        ``features`` has the seats of each pool. A PalError ends the server.
+        ``features`` maps each pool to its seat count. A PalError stops the server.
         """
 
     async def write(self, records: Sequence[Record]) -> None:
-        """Make records durable, in order; those of one version all or not at all.
+        """Persist records in order. Records with the same version are written atomically.
 
-        Called for one batch at a time. Raises StoreError, which ends the term.
+        Calls never overlap. Raises StoreError, which ends the term.
         """
 
     def is_master(self) -> bool:
-        """Whether the term from the last `lead` still lasts.
+        """Return whether the term from the last `become_master` is still valid.
 
-        It is asked before each decision and each answer, and does not block.
+        This is called before every decision and response, so it must not block.
         """
 
     def view(self) -> ClusterView:
-        """Return what is known of the cluster. Asked for each answer; does not block."""
+        """Return the cluster's state. This is called for every response, so it must not block."""
 
     async def close(self) -> None:
-        """Give up the mastership, and release everything. No write is under way."""
+        """Step down and release all resources. Never called during a write."""

@@ -1,4 +1,4 @@
-"""The store of a single server that may have to wait for other servers to stop."""
+"""The store of a standalone server that may have to wait for previous servers to stop."""
 
 from __future__ import annotations
 
@@ -15,55 +15,62 @@ from palserver.store.sqlite import SqliteStore
 
 
 class LazySqliteStore:
-    """A `SqliteStore` that is opened only when the server begins to serve.
+    """A `SqliteStore` that is not opened until the server starts serving.
 
-    Until then the state folder stays as it was. So a member of a triad that was started with a
-    wrong license can go back, without bringing outdated seats into the triad.
+    The state directory is untouched until then, so a triad server that was started with the wrong
+    license can rejoin its triad without importing stale seats.
 
     Attributes:
-        seen_term: Returns the highest term of the other servers. Their clients would ignore this
-            server with a term that is not higher.
+        get_highest_seen_term: Returns the highest term of the previous servers.
     """
 
-    def __init__(self, folder: Path, cluster: str, before_opening: Callable[[Path], None]) -> None:
+    def __init__(
+        self, state_dir: Path, cluster: str, before_opening: Callable[[Path], None]
+    ) -> None:
+        """Prepare the store without opening it. ``before_opening`` runs ahead of each open."""
         self.on_change: Callable[[], None] = lambda: None
         self.get_highest_seen_term: Callable[[], int] = lambda: 0
-        self._state_dir = folder
+        self._state_dir = state_dir
         self._before_opening = before_opening
         self._store: SqliteStore | None = None
+        # The status to report while the database is closed.
         self._closed_view = ClusterView(
             cluster=cluster or secrets.token_hex(16), term=0, master=None
         )
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
-        """See `Store`."""
-        term = self.get_highest_seen_term()
-        if self._store is None or self._store.view().term <= term:
+        """Open the database on demand, and start serving in a new election term.
+
+        Clients ignore a server with an outdated term, so the database is reopened with a higher one
+        if another server is known to have reached ours.
+        """
+        seen_term = self.get_highest_seen_term()
+        if self._store is None or self._store.view().term <= seen_term:
             await self.close()
             self._before_opening(self._state_dir)
-            if term:
-                with closing(SeatDatabase(self._state_dir)) as file, suppress(sqlite3.Error):
-                    file.adopt_cluster(file.cluster, term)
+            if seen_term:
+                with closing(SeatDatabase(self._state_dir)) as db, suppress(sqlite3.Error):
+                    db.adopt_cluster(db.cluster, seen_term)
             self._store = SqliteStore(self._state_dir)
             self._store.on_change = self.on_change
         return await self._store.become_master(features)
 
     async def write(self, records: Sequence[Record]) -> None:
-        """See `Store`."""
+        """See `SeatStore`."""
         if self._store is None:
-            raise StoreError("The store is closed.", advice="Clients ask again.")
+            raise StoreError("The store is closed.", advice="Clients will retry.")
         await self._store.write(records)
 
     def is_master(self) -> bool:
-        """See `Store`."""
+        """See `SeatStore`."""
         return self._store is not None and self._store.is_master()
 
     def view(self) -> ClusterView:
-        """See `Store`."""
+        """See `SeatStore`."""
         return self._store.view() if self._store else self._closed_view
 
     async def close(self) -> None:
-        """See `Store`."""
+        """See `SeatStore`."""
         store, self._store = self._store, None
         if store:
             await store.close()

@@ -1,8 +1,8 @@
-"""``seats.db``: the cluster id, the term and the seat table in SQLite.
+"""``seats.db``: the SQLite database with the cluster ID, the term and the seat table.
 
-SQLite takes a missing file for an empty one, drops a damaged write-ahead log without an error, and
-does not notice a changed byte in a row. So each row has a checksum, and ``seats.mark`` has the
-version of the last commit. The mark is not flushed: after a power cut it is only too low.
+SQLite treats a missing file as empty, silently drops a corrupt write-ahead log, and does not detect
+corruption within a row. Each row therefore has a checksum, and the marker file ``seats.mark`` holds
+the version of the last commit. The marker is not synced: a power failure can only leave it too low.
 """
 
 from __future__ import annotations
@@ -45,20 +45,20 @@ PRAGMA user_version = {SCHEMA_VERSION};
 """
 
 SPARE_BYTES = 64 * 1024
-"""Written with a new term, which so begins only if there is room for grants as well."""
+"""Padding written with each new term, so that one only starts if there is room for grants too."""
 
 TERMS_SKIPPED_ON_RESTORE = 1_000
-"""Skipped after a restore from a backup: clients ignore a term below one that they have seen."""
+"""Clients ignore a term below one that they have seen, so a restored backup must skip ahead."""
 
 SECONDS_PER_TERM = 120
-"""A new term is at least the file's age in these units.
+"""A new term is at least the database's age divided by this.
 
-A machine that is reset to a snapshot has an old ``seats.mark`` too, so only the clock can tell that
-clients have seen later terms.
+Reverting a machine to a snapshot also reverts ``seats.mark``, so only the clock can push the term
+past those that clients have already seen.
 """
 
 MAX_CLOCK_TERM = 8_000_000
-"""The highest term that the clock can cause. A grant's number, ``seq``, has room for it."""
+"""The cap on clock-derived terms, so that they fit into a grant's ``seq``."""
 
 PRUNE_BATCH_SIZE = 100
 LOCK_TIMEOUT_S = 1.0
@@ -67,53 +67,58 @@ log = logging.getLogger("palserver")
 
 
 class SeatDatabase:
-    """The database of a state folder, opened in a new term. All calls block.
+    """The seat database of a state directory. All methods block."""
 
-    Raises ConfigError if it is damaged, from a later version, or cannot be written.
-    ``will_adopt`` says that the caller brings seats, so a new file is no loss to report.
-    """
+    def __init__(self, state_dir: Path, *, for_import: bool = False) -> None:
+        """Open or create the seat database, and start a new term as master.
 
-    def __init__(self, folder: Path, *, for_import: bool = False) -> None:
+        Raises ConfigError if it is corrupt, unwritable or from a newer release. Set ``for_import``
+        if seats will be imported, so that a new database is not logged as a loss of seats.
+        """
         self._for_import = for_import
-        self.path = folder / SEATS_FILE
-        self._mark_path = folder / MARK_FILE
+        self.path = state_dir / SEATS_FILE
+        self._mark_path = state_dir / MARK_FILE
         self._inserts_since_prune = PRUNE_BATCH_SIZE
-        with self._translate_errors(), ExitStack() as opened:
+        with self._translate_errors(), ExitStack() as cleanup:
+            # A separate marker file records the last commit, so that data loss can be detected.
             self._last_commit = self._read_mark()
             create_private_database(self.path)
             if self._last_commit is not None and not self.path.stat().st_size:
                 raise ValueError("it is missing or empty")
             self._db = sqlite3.connect(self.path, timeout=LOCK_TIMEOUT_S)
-            opened.callback(self._db.close)
+            cleanup.callback(self._db.close)
             self.cluster, self.term = self._load_or_create_cluster()
             self.begin_term()
             self._mark_fd = open_private(self._mark_path, os.O_RDWR | os.O_CREAT)
-            opened.pop_all()
+            cleanup.pop_all()
 
     def begin_term(self) -> None:
-        """Raise the stored term. Raises sqlite3.Error."""
-        # On a full disk this can make room: the log is then written from its start again.
+        """Advance and persist the master's term number. Raises sqlite3.Error."""
+        # On a full disk, a checkpoint can make room by letting SQLite reuse its write-ahead log.
         with suppress(sqlite3.OperationalError):
             self._db.execute("PRAGMA wal_checkpoint")
+        # A lower bound based on the database's age keeps terms rising after a VM rollback.
         term = max(self.term + 1, self._min_term_for_age())
         with self._db:
+            # The padding makes this fail unless the disk has room for further writes.
             update = "UPDATE cluster SET term = ?, spare = randomblob(?)"
             self._db.execute(update, (term, SPARE_BYTES))
         self.term = term
 
     def adopt_cluster(self, cluster: str, term: int) -> None:
-        """Take over a triad's cluster id and term, for its clients. Raises sqlite3.Error."""
-        self.cluster, self.term = cluster, max(self.term, term)
+        """Adopt a triad's cluster ID and term to keep its clients. Raises sqlite3.Error."""
+        self.cluster = cluster
+        self.term = max(self.term, term)
         with self._db:
             self._db.execute("UPDATE cluster SET id = ?, term = ?", (self.cluster, self.term))
 
     def records(self) -> Iterator[Record]:
-        """Yield all records. Raises ConfigError if one is damaged or missing."""
+        """Verify and yield all stored records. Raises ConfigError if any are corrupt or lost."""
         newest = INITIAL_VERSION
         with self._translate_errors():
-            (verdict,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
-            if verdict != "ok":
-                raise ValueError(verdict.splitlines()[-1])
+            (check_result,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
+            if check_result != "ok":
+                raise ValueError(check_result.splitlines()[-1])
             query = "SELECT record, crc FROM seats UNION ALL SELECT record, crc FROM returned"
             for content, crc in self._db.execute(query):
                 if not isinstance(content, bytes) or crc32(content) != crc:
@@ -121,29 +126,31 @@ class SeatDatabase:
                 record = record_from_json(from_json(content))
                 newest = max(newest, record.version)
                 yield record
+            # SQLite silently drops a corrupt write-ahead log, so check for the last known commit.
             if newest < (self._last_commit or INITIAL_VERSION):
-                raise ValueError("it lacks the newest records")
+                raise ValueError("the newest records are missing")
 
     def write(self, records: Sequence[Record]) -> None:
-        """Write records in one transaction, and flush it. Raises sqlite3.Error."""
+        """Durably commit records with checksums, and prune old tombstones. Raises sqlite3.Error."""
         seats = []
-        returned = []
+        tombstones = []
         for record in records:
             content = to_json(record_to_json(record)).encode("ascii")
             if isinstance(record, CheckoutTombstone):
-                returned.append((content, crc32(content)))
+                tombstones.append((content, crc32(content)))
             else:
                 seats.append((record.feature, record.index, content, crc32(content)))
         with self._db as db:
             db.executemany("REPLACE INTO seats VALUES (?, ?, ?, ?)", seats)
-            db.executemany("INSERT INTO returned VALUES (NULL, ?, ?)", returned)
-            self._inserts_since_prune += len(returned)
+            db.executemany("INSERT INTO returned VALUES (NULL, ?, ?)", tombstones)
+            self._inserts_since_prune += len(tombstones)
             if self._inserts_since_prune >= PRUNE_BATCH_SIZE:
                 self._inserts_since_prune = 0
                 db.execute(
                     "DELETE FROM returned WHERE number <= (SELECT max(number) FROM returned) - ?",
                     (MAX_TOMBSTONES,),
                 )
+        # Record the version in a separate marker file, so that lost commits can be detected.
         self._last_commit = records[-1].version
         with suppress(OSError):
             os.lseek(self._mark_fd, 0, os.SEEK_SET)
@@ -155,7 +162,7 @@ class SeatDatabase:
         os.close(self._mark_fd)
 
     def _read_mark(self) -> RecordVersion | None:
-        """Return the version of the last commit, by ``seats.mark``; None without that file."""
+        """Return the last commit's version from the marker file, or None if there is no file."""
         try:
             term, op = map(int, self._mark_path.read_bytes().split())
         except FileNotFoundError:
@@ -165,14 +172,15 @@ class SeatDatabase:
         return RecordVersion(term, op)
 
     def _load_or_create_cluster(self) -> tuple[str, int]:
-        """Return the cluster id and the last term. A new file gets its tables first."""
+        """Return the cluster ID and the last term, initializing the database if it is new."""
         (version,) = self._db.execute("PRAGMA user_version").fetchone()
         if version > SCHEMA_VERSION:
             raise ConfigError(
-                f"{self.path} has format {version}, and this palserver reads {SCHEMA_VERSION}.",
-                advice="Install the newer palserver that wrote it.",
+                f"{self.path} uses format {version}, but this release only supports format"
+                f" {SCHEMA_VERSION}.",
+                advice="Install the newer palserver release that wrote it.",
             )
-        # Without fullfsync, macOS leaves a commit in the cache of the drive.
+        # Without fullfsync, macOS leaves commits in the drive's cache.
         self._db.executescript(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
         )
@@ -182,8 +190,8 @@ class SeatDatabase:
                 self._db.executescript(f"BEGIN; {SCHEMA}")
                 insert = "INSERT INTO cluster VALUES (?, 0, ?, NULL)"
                 self._db.execute(insert, (cluster, clock.wall_s()))
-            was_used = self.path.with_name("history.db").exists()
-            level = logging.WARNING if was_used else logging.INFO
+            has_run_before = self.path.with_name("history.db").exists()
+            level = logging.WARNING if has_run_before else logging.INFO
             if not self._for_import:
                 log.log(level, "Created %s: no seat is held or borrowed.", self.path)
             return cluster, 0
@@ -199,7 +207,7 @@ class SeatDatabase:
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
-        """Turn an error into a ConfigError that tells a damaged file from an unusable disk."""
+        """Convert database errors to ConfigError, distinguishing disk problems from corruption."""
         try:
             yield
         except ConfigError:
@@ -213,11 +221,11 @@ class SeatDatabase:
             }
             if is_intact or isinstance(error, OSError):
                 advice = explain_unwritable(self.path.parent, "seats.*")
-                advice = advice or "Free space on this disk, or repair it."
+                advice = advice or "Free up disk space, or check the disk for errors."
                 raise ConfigError(f"Cannot use {self.path}: {error}.", advice=advice) from error
             raise ConfigError(
                 f"{self.path} is damaged: {error}.",
-                advice="Move the files seats.* out of this folder, and restore seats.db from a"
-                " backup. Without one the server starts empty: running programs claim their seats"
-                " again, but borrowed seats are no longer counted.",
+                advice="Move the seats.* files out of this directory, and restore seats.db from a"
+                " backup. Without a backup, the server starts empty: running applications reclaim"
+                " their seats, but borrowed seats are no longer counted.",
             ) from error

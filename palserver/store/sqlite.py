@@ -1,7 +1,7 @@
-"""The store of a single server, which is always master.
+"""The store of a standalone server, which is always master.
 
-It writes on the event loop: requests that arrive meanwhile wait in their sockets, and form the
-next batch. While the disk refuses writes, it hands out a read-only term.
+Writes block the event loop, so requests that arrive in the meantime form the next batch. While the
+disk is unwritable, the server runs in a read-only term.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ RETRY_INTERVAL_S = 1.0
 
 DISK_WRITE_ALERT = Alert(
     kind="store",
-    text="The server cannot write to its disk, so it only renews held seats. Free space there.",
+    text="The server cannot write to its disk and can only renew leases. Free up disk space.",
 )
 
 log = logging.getLogger("palserver")
 
 
 class SqliteStore:
-    """A `Store` in a state folder. Raises ConfigError if that is damaged or cannot be written."""
+    """A `SeatStore` in SQLite. Raises ConfigError if the database is corrupt or unwritable."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, state_dir: Path) -> None:
         self.on_change: Callable[[], None] = lambda: None
-        self._file = SeatDatabase(folder)
+        self._file = SeatDatabase(state_dir)
         self._view = ClusterView(
             cluster=self._file.cluster, term=self._file.term, master=Role.PRIMARY
         )
@@ -43,10 +43,10 @@ class SqliteStore:
         self._retry_timer: asyncio.TimerHandle | None = None
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
-        """See `Store`."""
+        """Load the seat table and start serving, read-only if the disk is currently unwritable."""
         if self._is_master and self._retry_timer is None:
-            # The server has ended its last term itself. A term numbers its writes from 1, so the
-            # same term again would take the stored seats for writes that are still under way.
+            # The server stepped down voluntarily. Write numbers restart at 1, so reusing the term
+            # would make stored records look like pending writes.
             self._begin_term()
         table = SeatTable(features, self._file.records(), now=clock.elapsed_s())
         self._is_master = True
@@ -55,7 +55,7 @@ class SqliteStore:
         )
 
     async def write(self, records: Sequence[Record]) -> None:
-        """See `Store`."""
+        """Persist records. On failure, alert the administrator and poll the disk for recovery."""
         try:
             self._file.write(records)
         except sqlite3.Error as error:
@@ -63,19 +63,20 @@ class SqliteStore:
             self._retry_later()
             raise StoreError(
                 f"Cannot write {self._file.path}: {error}.",
-                advice="Free space on this disk, or repair it. Grants then resume by themselves.",
+                advice="Free up disk space, or check the disk for errors. Checkouts will then"
+                " resume automatically.",
             ) from error
 
     def is_master(self) -> bool:
-        """See `Store`."""
+        """See `SeatStore`."""
         return self._is_master
 
     def view(self) -> ClusterView:
-        """See `Store`."""
+        """See `SeatStore`."""
         return self._view
 
     async def close(self) -> None:
-        """See `Store`."""
+        """See `SeatStore`."""
         if self._retry_timer is not None:
             self._retry_timer.cancel()
         self._file.close()
@@ -86,14 +87,14 @@ class SqliteStore:
         )
 
     def _try_new_term(self) -> None:
-        """Test the disk by storing a new term. If that works, end the read-only one."""
+        """Probe the disk by storing a new term, and leave read-only mode if that succeeds."""
         if self._begin_term():
-            log.info("%s can be written again.", self._file.path)
+            log.info("%s is writable again.", self._file.path)
             self._is_master = False
             self.on_change()
 
     def _begin_term(self) -> bool:
-        """Store a new term, and return whether that has worked. If not, it is tried again later."""
+        """Persist a new term number. On failure, alert, schedule a retry and return False."""
         try:
             self._file.begin_term()
         except sqlite3.Error:

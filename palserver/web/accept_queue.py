@@ -1,8 +1,8 @@
-"""Hold new TLS connections as bare sockets while more of them wait than can be served in time.
+"""Hold excess TLS connections as bare sockets during a reconnect storm.
 
-After a restart or a failover every desktop connects again each five seconds, and most attempts end
-unanswered. To set up a connection, a task and a turn for each of them would take all of the
-server's time: it would get to no handshake, and a master would lose its lease in etcd.
+After a restart or failover, every client retries every five seconds, and most attempts time out.
+Setting up and scheduling a connection for each would saturate the event loop: no handshake would
+complete, and the master would lose its etcd lease.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from collections.abc import Callable
 from palserver.web.handshakes import CLIENT_TIMEOUT_S, may_have_disconnected
 
 HANDSHAKE_SLOTS = 128
-"""So many addresses wait for a handshake at a time, each with so many connections at most.
+"""Limits both the addresses awaiting a handshake and the waiting connections per address.
 
-One address that loops on new connections therefore keeps no other in the lobby.
+Limiting them separately keeps a flood from one address from blocking the others.
 """
 
 
 class AcceptQueue:
-    """Passes each accepted socket to ``admit``, now or later, unless its client leaves first.
+    """Passes accepted sockets to ``admit`` as handshake slots become available.
 
-    The owner calls `leave` when an admitted connection has stopped waiting for its handshake.
+    Call `release_slot` once an admitted connection is no longer waiting for its handshake.
     """
 
     def __init__(self, admit: Callable[[socket.socket, str], None]) -> None:
@@ -36,14 +36,14 @@ class AcceptQueue:
         return len(self._queued)
 
     def add(self, sock: socket.socket, address: str) -> None:
-        """Admit a socket, or hold it."""
+        """Admit a socket if a slot is free, and queue it otherwise."""
         if self._has_slot(address):
             self._take_slot(sock, address)
         else:
             self._queued.append((time.monotonic(), sock, address))
 
     def release_slot(self, address: str) -> None:
-        """Give the free place to the newest socket, whose client has the most patience left."""
+        """Free a slot for the newest queued socket, whose client is furthest from timing out."""
         self._admitted[address] -= 1
         if not self._admitted[address]:
             del self._admitted[address]
@@ -51,9 +51,9 @@ class AcceptQueue:
             self._take_slot(*self._queued.pop()[1:])
 
     def sweep(self) -> None:
-        """Close the sockets whose clients have given up. Admit the patient, such as a browser."""
-        given_up_at = time.monotonic() - CLIENT_TIMEOUT_S
-        while self._queued and self._queued[0][0] < given_up_at:
+        """Close sockets whose clients have timed out, and admit any that outlasted the timeout."""
+        cutoff = time.monotonic() - CLIENT_TIMEOUT_S
+        while self._queued and self._queued[0][0] < cutoff:
             _, sock, address = self._queued.popleft()
             if may_have_disconnected(sock):
                 sock.close()
@@ -61,7 +61,7 @@ class AcceptQueue:
                 self._take_slot(sock, address)
 
     def close(self) -> None:
-        """Close all sockets that are held."""
+        """Close all queued sockets."""
         while self._queued:
             self._queued.pop()[1].close()
 

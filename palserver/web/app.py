@@ -1,4 +1,4 @@
-"""The routes of a server: ``/healthz``, ``/metrics``, the console, and else the protocol."""
+"""The ASGI application: ``/healthz``, ``/metrics``, the web console and the license API."""
 
 from __future__ import annotations
 
@@ -24,11 +24,13 @@ from palserver.web.protocol import OVERLOADED, LicenseApiEndpoint, encode_outcom
 from palserver.web.scheduler import RequestScheduler
 
 MAX_CHARGED_WAIT_S = 0.02
-"""While a page waits, a thread may work for it. Of a longer wait, the rest costs nothing."""
+"""The most time charged for a suspended request, which may be occupying a worker thread."""
 
 
-def create_app(node: ServerNode, scheduler: RequestScheduler, execute: CommandHandler) -> ASGIApp:
-    """Return the application of a node. ``execute`` runs the commands of its console."""
+def create_app(
+    node: ServerNode, scheduler: RequestScheduler, run_command: CommandHandler
+) -> ASGIApp:
+    """Build the ASGI application that serves monitoring, the web console and the license API."""
     registry = CollectorRegistry()
     registry.register(NodeMetricsCollector(node, scheduler))
     ProcessCollector(registry=registry)
@@ -42,51 +44,65 @@ def create_app(node: ServerNode, scheduler: RequestScheduler, execute: CommandHa
         return Response(encode(registry), media_type=media_type)
 
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
-    monitoring, protocol = Router(routes), LicenseApiEndpoint(node, scheduler)
-    pages = {
+    monitoring = Router(routes)
+    license_api = LicenseApiEndpoint(node, scheduler)
+    monitoring_apps = {
         "/healthz": with_fair_scheduling(monitoring, Priority.STATUS, node, scheduler),
         "/metrics": with_fair_scheduling(monitoring, Priority.REPORT, node, scheduler),
     }
-    console = with_fair_scheduling(ConsoleApp(node, execute), Priority.REPORT, node, scheduler)
+    console = with_fair_scheduling(ConsoleApp(node, run_command), Priority.REPORT, node, scheduler)
 
     def dispatch(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
-        app = console if is_console_request(scope) else pages.get(scope["path"], protocol)
+        app = (
+            console
+            if is_console_request(scope)
+            else monitoring_apps.get(scope["path"], license_api)
+        )
         return app(scope, receive, send)
 
     return dispatch
 
 
 def with_fair_scheduling(
-    app: ASGIApp, rank: Priority, node: ServerNode, scheduler: RequestScheduler
+    app: ASGIApp, priority: Priority, node: ServerNode, scheduler: RequestScheduler
 ) -> ASGIApp:
-    """Return an application whose requests wait for their turn, or get ``overloaded``."""
+    """Wrap an ASGI application in admission control, so that no client can monopolize the server.
 
-    async def wait_and_answer(scope: Scope, receive: Receive, send: Send) -> None:
-        account = scheduler.fair_queue.get_bucket(rank, scope["client"][0])
-        if await scheduler.wait_for_admission(account):
-            began = perf_counter()
-            worked_s = await _measure_loop_time(app(scope, receive, send))
-            waited_s = perf_counter() - began - worked_s
-            account.record_cost(worked_s + min(waited_s, MAX_CHARGED_WAIT_S))
+    Each request's processing time is charged to the token bucket of its client's IP address.
+    """
+
+    async def scheduled_app(scope: Scope, receive: Receive, send: Send) -> None:
+        bucket = scheduler.fair_queue.get_bucket(priority, scope["client"][0])
+        if await scheduler.wait_for_admission(bucket):
+            started_at = perf_counter()
+            busy_s = await _measure_loop_time(app(scope, receive, send))
+            waited_s = perf_counter() - started_at - busy_s
+            # Some of the wait counts too, because a worker thread may have been busy.
+            bucket.record_cost(busy_s + min(waited_s, MAX_CHARGED_WAIT_S))
         else:
             await send_response(send, encode_outcome(node, OVERLOADED))
 
-    return wait_and_answer
+    return scheduled_app
 
 
 @coroutine
-def _measure_loop_time(work: Awaitable[None]) -> Generator[Any, None, float]:
-    """Await ``work``, and return the seconds for which it has kept the event loop from others."""
-    steps, worked_s = work.__await__(), 0.0
-    thrown: BaseException | None = None
+def _measure_loop_time(awaitable: Awaitable[None]) -> Generator[Any, None, float]:
+    """Await ``awaitable``, and return how many seconds it spent running on the event loop.
+
+    It is stepped manually, so that the time during which it is suspended can be excluded.
+    """
+    iterator = awaitable.__await__()
+    busy_s = 0.0
+    pending_error: BaseException | None = None
     while True:
-        began = perf_counter()
+        started_at = perf_counter()
         try:
-            awaited = steps.throw(thrown) if thrown else next(steps)
+            future = iterator.throw(pending_error) if pending_error else next(iterator)
         except StopIteration:
-            return worked_s + perf_counter() - began
-        worked_s, thrown = worked_s + perf_counter() - began, None
+            return busy_s + perf_counter() - started_at
+        busy_s = busy_s + perf_counter() - started_at
+        pending_error = None
         try:
-            yield awaited
-        except BaseException as error:  # noqa: BLE001 - the work gets it, such as a cancellation
-            thrown = error
+            yield future
+        except BaseException as error:  # noqa: BLE001 - forward everything, including cancellation
+            pending_error = error

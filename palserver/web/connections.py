@@ -1,7 +1,4 @@
-"""Serve HTTP with uvicorn's protocol class, and add the limits that it leaves to a proxy.
-
-uvicorn bounds neither the head of a request nor the time to send one.
-"""
+"""uvicorn's HTTP protocol, with the header size limit and timeouts that it leaves to a proxy."""
 
 from __future__ import annotations
 
@@ -26,135 +23,142 @@ MAX_HEADER_BYTES = 16 * 1024
 MAX_PIPELINED_REQUESTS = 100
 
 REQUEST_TIMEOUT_S = 10.0
-"""For a TLS handshake, for the first byte after it, and from a request's first byte to its last."""
+"""Applies separately to the TLS handshake, the wait for the first byte, and reading a request."""
 
 RESPONSE_TIMEOUT_S = 60.0
-"""For the answer to a request, which may be parked, and for the client to read it."""
+"""Covers producing a response, including any long poll, and the client reading it."""
 
 IDLE_TIMEOUT_S = 3600
 
 CONNECTION_CLOSE_HEADER = b"connection", b"close"
 
 SEAT_PATHS = b"/v1/checkouts", b"/v1/renewals", b"/v1/returns", b"/v1/borrows"
-"""What tells a program from a monitor or a browser."""
+"""The paths that licensed applications use, as opposed to monitors and browsers."""
 
 
 class ConnectionManager(Protocol):
-    """What a connection needs of its `WebServer`."""
+    """The part of `WebServer` that a connection depends on."""
 
     node: ServerNode
     config: Config
     state: ServerState
 
     def try_keep_alive(self, connection: ClientConnection) -> bool:
-        """Note a request. Returns whether its connection stays open after the answer."""
+        """Record a request, and return whether its connection may stay open after the response."""
 
     def remove_connection(self, connection: ClientConnection) -> None:
-        """Note that a connection has ended."""
+        """Stop tracking a closed connection."""
 
 
 class BufferedTransport:
-    """The transport as a request sees it: head and body leave in one system call and one packet."""
+    """Buffers a response, so that its headers and body share one system call and one packet."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
-        self._transport, self.is_closing = transport, transport.is_closing
+        self._transport = transport
+        self.is_closing = transport.is_closing
         self._chunks: list[bytes] = []
 
     def write(self, data: bytes) -> None:
-        """Keep a piece of a reply until `flush`."""
+        """Buffer data until `flush`, except for ``100 Continue``, which the client waits for."""
         self._chunks.append(data)
         if data.startswith(STATUS_LINE[100]):
             self.flush()
 
     def flush(self) -> None:
-        """Send what was written."""
+        """Send the buffered response in a single write, or discard it if the socket is closed."""
         if self._chunks and not self.is_closing():
-            try:  # noqa: SIM105 - suppress would cost each reply a call
+            try:  # noqa: SIM105 - suppress() is too slow for this hot path
                 self._transport.write(b"".join(self._chunks))
             except RuntimeError:
-                # A stopping server cancels the connections that are being opened. uvloop may have
-                # read a request from one already, and closes it without setting ``is_closing``.
+                # On shutdown, uvloop can close a connection that is still being set up without
+                # updating is_closing(), even if it has already delivered a request.
                 pass
         self._chunks.clear()
 
     def close(self) -> None:
-        """Send what was written, and close the connection."""
+        """Flush the buffer and close the connection."""
         self.flush()
         self._transport.close()
 
 
 class ClientConnection(HttpToolsProtocol):
-    """A client's connection.
+    """An HTTP connection from a client.
 
     Attributes:
-        address: That of the client, or of its proxy.
-        closes_at: When it is closed, by ``time.monotonic``.
-        is_waiting: A complete request is not answered yet, or a TLS handshake awaits its turn.
+        address: The IP address of the client or its proxy.
+        deadline: When the connection times out, in ``time.monotonic`` seconds.
+        is_waiting_for_server: Whether a complete request or a TLS handshake is waiting on us. Such
+            a connection is not evicted as idle.
     """
 
-    def __init__(self, web: ConnectionManager, address: str) -> None:
-        super().__init__(web.config, web.state, {})
-        self._manager = web
+    def __init__(self, manager: ConnectionManager, address: str) -> None:
+        """Initialize the parser and timeout state for a new connection from ``address``."""
+        super().__init__(manager.config, manager.state, {})
+        self._manager = manager
+        # Unwrap IPv4-mapped IPv6 addresses.
         self.address = address.removeprefix("::ffff:") if "." in address else address
         self._header_bytes = 0
-        self._headers_to_reparse = b""
+        self._headers_to_reparse = b""  # Set when an Upgrade header has been stripped.
         self._is_receiving = False
-        self.is_waiting_for_server = True
+        self.is_waiting_for_server = True  # Protects against eviction as idle.
         self.deadline = NEVER
         self.tls: TimedSSLObject | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Start the time for the first request."""
+        """Set up the transport, and start the timeout for the first request."""
         super().connection_made(transport)
         self.deadline = time.monotonic() + REQUEST_TIMEOUT_S
-        self._response_buffer, self.tls = (
-            BufferedTransport(transport),
-            transport.get_extra_info("ssl_object"),
-        )
-        # asyncio sets this only for some sockets.
+        self._response_buffer = BufferedTransport(transport)
+        self.tls = transport.get_extra_info("ssl_object")
+        # asyncio does not disable Nagle's algorithm on every kind of socket.
         with suppress(OSError):
             transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.client = self.address, self.client[1] if self.client else 0
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the connection."""
+        """Unregister the connection."""
         self._manager.remove_connection(self)
         self._manager.node.plaintext_clients.discard(self)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Parse data, in pieces that cannot pass the limit of a head."""
+        """Feed the HTTP parser, enforcing the limits on header size and pipelined requests."""
         while data and not self.transport.is_closing():
-            room = MAX_HEADER_BYTES - self._header_bytes
+            remaining = MAX_HEADER_BYTES - self._header_bytes
             if len(self.pipeline) > MAX_PIPELINED_REQUESTS:
                 self.transport.abort()
-            elif room == 0:
-                self.send_400_response(f"The head is larger than {MAX_HEADER_BYTES} bytes.")
+            elif remaining == 0:
+                self.send_400_response(f"The request headers exceed {MAX_HEADER_BYTES} bytes.")
             else:
-                piece, data = data[:room], data[room:]
-                self._header_bytes += len(piece)
-                data = self._parse(piece) + data
+                chunk, data = data[:remaining], data[remaining:]
+                self._header_bytes += len(chunk)
+                data = self._parse(chunk) + data
 
     def _parse(self, data: bytes) -> bytes:
-        """Parse data, and return what must be parsed again."""
+        """Feed ``data`` to the HTTP parser, and return any bytes that must be parsed again.
+
+        httptools stops at an Upgrade header. We ignore upgrades, so such a request is replayed
+        without that header on a fresh parser.
+        """
         try:
             self.parser.feed_data(data)
         except HttpParserError:
             self.send_400_response("Invalid HTTP request received.")
         except HttpParserUpgrade as upgrade:
-            head, self._headers_to_reparse = self._headers_to_reparse, b""
-            if head:
+            headers, self._headers_to_reparse = self._headers_to_reparse, b""
+            if headers:
                 self.parser, self._header_bytes = HttpRequestParser(self), 0
-                return head + data[upgrade.args[0] :]
+                return headers + data[upgrade.args[0] :]
         return b""
 
     def on_message_begin(self) -> None:
-        """Start the time for a request."""
-        self.deadline, self._is_receiving = time.monotonic() + REQUEST_TIMEOUT_S, True
+        """Start the request timeout."""
+        self.deadline = time.monotonic() + REQUEST_TIMEOUT_S
+        self._is_receiving = True
         super().on_message_begin()
 
     def on_headers_complete(self) -> None:
-        """Start a request. Java's client offers HTTP/2, at which httptools would skip the body."""
+        """Start handling a request, and decide whether to keep its connection alive."""
         if self.parser.should_upgrade() and b"upgrade" in dict(self.headers):
             version = self.parser.get_http_version().encode()
             lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
@@ -178,20 +182,22 @@ class ClientConnection(HttpToolsProtocol):
                 )
 
     def on_body(self, body: bytes) -> None:
-        """Take a part of the body, which the application limits."""
+        """Pass on a body chunk. The application enforces the body size limit."""
         self._header_bytes = 0
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        """Start the time for the reply."""
+        """Start the response timeout."""
         if self._headers_to_reparse:
             return
-        self.deadline, self._is_receiving = time.monotonic() + RESPONSE_TIMEOUT_S, False
-        self._header_bytes, self.is_waiting_for_server = 0, not self.cycle.response_complete
+        self.deadline = time.monotonic() + RESPONSE_TIMEOUT_S
+        self._is_receiving = False
+        self._header_bytes = 0
+        self.is_waiting_for_server = not self.cycle.response_complete
         super().on_message_complete()
 
     def on_response_complete(self) -> None:
-        """Send the reply, and start the idle time."""
+        """Flush the response, then start the next pipelined request or the idle timeout."""
         self._response_buffer.flush()
         self.is_waiting_for_server = False
         if not (self._is_receiving or self.pipeline or self.flow.write_paused):
@@ -199,12 +205,14 @@ class ClientConnection(HttpToolsProtocol):
         if self.pipeline:
             super().on_response_complete()
         elif not self.transport.is_closing():
-            # uvicorn would also set a timer for the idle time, which `closes_at` covers.
+            # Bypass super(), whose keep-alive timer would duplicate `deadline`.
             self.flow.resume_reading()
 
     def send_400_response(self, msg: str) -> None:
-        """Refuse what is not HTTP with a problem of the protocol."""
-        reply = encode_rejection(self._manager.node, codec.Refused(msg))
-        fields = b"\r\n".join(map(b": ".join, (CONNECTION_CLOSE_HEADER, *reply.headers)))
-        self.transport.write(b"%b%b\r\n\r\n%b" % (STATUS_LINE[reply.status], fields, reply.body))
+        """Reject malformed HTTP with a JSON error response, and close the connection."""
+        response = encode_rejection(self._manager.node, codec.Refused(msg))
+        headers = b"\r\n".join(map(b": ".join, (CONNECTION_CLOSE_HEADER, *response.headers)))
+        self.transport.write(
+            b"%b%b\r\n\r\n%b" % (STATUS_LINE[response.status], headers, response.body)
+        )
         self.transport.close()

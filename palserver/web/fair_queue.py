@@ -1,8 +1,8 @@
-"""Decide whose request is worked on next, and whose is refused. Pure; times are in seconds.
+"""Fair scheduling and load shedding by client address. No I/O; times are in seconds.
 
-Each address has an account for each rank of work. Work moves the account's ``free_at`` on by a
-multiple of its cost, so an account that uses more than its share runs into debt. That matters only
-while somebody else wants a seat: alone, an address gets the whole server.
+Each address has a token bucket per priority, kept as a virtual time: every request advances
+``ready_at`` by a multiple of its cost, and a bucket whose ``ready_at`` is in the future is in debt.
+Debt only matters under contention, so an address that has the server to itself is not throttled.
 """
 
 from __future__ import annotations
@@ -17,42 +17,42 @@ from typing import Generic, TypeVar
 from palserver.model.timing import LONG_AGO, NEVER
 
 SLICE_S = 0.001
-"""The work that begins in one turn of the event loop. The exchange with etcd takes dozens."""
+"""How much work is admitted per event loop iteration. An etcd call takes dozens of iterations."""
 
 RENEWAL_SLICE_FACTOR = 4
-"""Renewals begin in larger slices: each turn of the loop costs a good part of a renewal."""
+"""Renewals get larger slices, because loop overhead is a large part of their cost."""
 
 COST_MULTIPLIER = 4
-"""Under pressure, the accounts that wait in one rank share a quarter of the server's time.
+"""Under contention, the waiting buckets of one priority share a quarter of the server's time.
 
-With the reading and sending, which are not measured, that is nearly half.
+Including socket I/O, which is not measured, that is nearly half.
 """
 
 MAX_CREDIT_S = 2.0
-"""What an account can save up: enough for many hundred checkouts at once."""
+"""A bucket's burst capacity: enough for many hundreds of checkouts."""
 
 MAX_DEBT_S = 0.25
 
 CONTENTION_WINDOW_S = 2.0
-"""After a checkout, this is how long other addresses keep to their shares."""
+"""How long other addresses are held to their fair share after a checkout."""
 
 SAME_ADDRESS_WINDOW_S = 0.1
-"""The same for the reports of the address itself."""
+"""How long an address's own reports are held to their fair share after its checkout."""
 
 MAX_QUEUED = 64
-"""Waiting requests of an account that is over its share. The oldest are refused."""
+"""The queue length of a bucket that is over its share. The oldest requests are rejected."""
 
 MAX_WAIT_S = 2.0
-"""After this a request is refused. One that cannot be refused begins out of turn."""
+"""After this wait a request is rejected or, if it must not be, admitted out of order."""
 
 MAX_BACKLOG = 1_000
-"""More requests than this are not held back for a debt: each has a descriptor, and memory."""
+"""A longer queue is served despite its debt, because each request holds a socket and memory."""
 
 
 class Priority(IntEnum):
-    """The kinds of work, the most urgent first.
+    """Scheduling classes, most urgent first.
 
-    `STATUS` has all else that is cheap and is never refused, such as the return of a held seat.
+    `STATUS` also covers other cheap requests that must not be rejected, such as check-ins.
     """
 
     RENEWAL = 0
@@ -71,101 +71,111 @@ Ticket = TypeVar("Ticket")
 
 
 class TokenBucket(Generic[Ticket]):
-    """What one address asks for in one rank.
+    """The time budget and request queue of one address at one priority.
 
     Attributes:
-        free_at: When its debt is paid.
-        cost_s: What its last requests took, and so what the next one is charged.
-        queue: The waiting requests, each with its time of arrival.
+        ready_at: When the bucket is out of debt.
+        cost_s: The moving average of its requests' cost, which the next request is charged.
+        queue: The waiting requests, as (arrival time, ticket).
     """
 
     __slots__ = ("address", "cost_s", "priority", "queue", "ready_at")
 
-    def __init__(self, rank: Priority, address: str) -> None:
-        self.priority, self.address = rank, address
-        self.ready_at, self.cost_s = LONG_AGO, _INITIAL_COST_S.get(rank, SLICE_S / 8)
+    def __init__(self, priority: Priority, address: str) -> None:
+        self.priority = priority
+        self.address = address
+        self.ready_at = LONG_AGO
+        self.cost_s = _INITIAL_COST_S.get(priority, SLICE_S / 8)
         self.queue: deque[tuple[float, Ticket]] = deque()
 
     def record_cost(self, cost_s: float) -> None:
-        """Note what a request took."""
+        """Add a request's measured cost to the moving average."""
         self.cost_s += (cost_s - self.cost_s) / 4
 
 
 class FairQueue(Generic[Ticket]):
-    """All accounts. ``decide`` gets each ticket once: True to begin, False to refuse.
+    """Decides which request to admit next, and which to reject."""
 
-    ``storing_s`` is what a checkout costs outside this process, where it cannot be measured.
-    """
+    def __init__(self, resolve: Callable[[Ticket, bool], None], write_cost_s: float = 0.0) -> None:
+        """Create an empty queue that shares the server's time fairly between client addresses.
 
-    def __init__(self, decide: Callable[[Ticket, bool], None], write_cost_s: float = 0.0) -> None:
-        self._resolve, self._write_cost_s = decide, write_cost_s
+        Args:
+            resolve: Called once per queued ticket, with True to admit it or False to reject it.
+            write_cost_s: The estimated cost of storing a checkout, which is incurred in another
+                process and cannot be measured.
+        """
+        self._resolve = resolve
+        self._write_cost_s = write_cost_s
         self._buckets: dict[tuple[Priority, str], TokenBucket[Ticket]] = {}
-        # For each rank, a heap of the accounts that wait, by `free_at`.
+        # For each priority, a min-heap of the buckets that have queued requests.
         self._heaps: list[list[tuple[float, int, TokenBucket[Ticket]]]] = [[] for _ in Priority]
         self._tiebreaker = count()
-        self._fast_path_spent_s, self._throttled_at = 0.0, LONG_AGO
-        # The last two addresses that wanted a seat within their share, and when.
+        self._fast_path_spent_s = 0.0  # Work admitted without queuing in this time slice.
+        self._throttled_at = LONG_AGO
+        # To detect contention: (address, time) of the last two clients to check out within budget.
         self._last_checkout = self._previous_checkout = "", LONG_AGO
 
-    def get_bucket(self, rank: Priority, address: str) -> TokenBucket[Ticket]:
-        """Return an account. Renewals have one for all addresses, and it has no limit."""
-        key = rank, address if rank else ""
-        found = self._buckets.get(key)
-        if found is None:
-            found = self._buckets[key] = TokenBucket(*key)
-        return found
+    def get_bucket(self, priority: Priority, address: str) -> TokenBucket[Ticket]:
+        """Return an address's bucket. All renewals share a single, unlimited bucket."""
+        key = priority, address if priority else ""
+        bucket = self._buckets.get(key)
+        if bucket is None:
+            bucket = self._buckets[key] = TokenBucket(*key)
+        return bucket
 
-    def try_admit(self, account: TokenBucket[Ticket], now: float) -> bool:
-        """Note a request. Returns whether it begins at once; if not, `enqueue` it."""
-        if account.priority in _CHECKOUT_PRIORITIES and not _is_over_share(account, now):
-            if account.address != self._last_checkout[0]:
+    def try_admit(self, bucket: TokenBucket[Ticket], now: float) -> bool:
+        """Admit a request without queuing if possible. On False, the caller must `enqueue` it."""
+        # Track the last two well-behaved addresses to check out, in order to detect contention.
+        if bucket.priority in _CHECKOUT_PRIORITIES and not _is_over_share(bucket, now):
+            if bucket.address != self._last_checkout[0]:
                 self._previous_checkout = self._last_checkout
-            self._last_checkout = account.address, now
-        if account.queue or self._fast_path_spent_s >= SLICE_S or self._is_throttled(account, now):
+            self._last_checkout = bucket.address, now
+        if bucket.queue or self._fast_path_spent_s >= SLICE_S or self._is_throttled(bucket, now):
             return False
-        self._fast_path_spent_s += self._charge(account, now)
+        self._fast_path_spent_s += self._charge(bucket, now)
         return True
 
-    def enqueue(self, account: TokenBucket[Ticket], ticket: Ticket, now: float) -> None:
-        """Let a request wait for `next_slice`."""
-        queue = account.queue
+    def enqueue(self, bucket: TokenBucket[Ticket], ticket: Ticket, now: float) -> None:
+        """Queue a request, shedding the oldest ones if its client exceeds its fair share."""
+        queue = bucket.queue
         if not queue:
-            self._push(account)
+            self._push(bucket)
         queue.append((now, ticket))
-        is_limited = account.priority is Priority.REPORT or (
-            account.priority is Priority.CHECKOUT and self._has_contention(account, now)
+        # Reports can always be shed, but checkouts only if they would delay other work.
+        can_shed = bucket.priority is Priority.REPORT or (
+            bucket.priority is Priority.CHECKOUT and self._has_contention(bucket, now)
         )
-        if is_limited and _is_over_share(account, now):
+        if can_shed and _is_over_share(bucket, now):
             while len(queue) > MAX_QUEUED:
                 self._resolve(queue.popleft()[1], False)
 
     def run_slice(self, now: float) -> float:
-        """Begin a slice of the waiting work. Returns when to call this again."""
+        """Admit one time slice's worth of queued requests, and return when to run the next."""
         self._fast_path_spent_s = spent_s = 0.0
         for heap in self._heaps:
             if _is_starved(heap, now):
                 self._admit_next(heap, now)
-        while spent_s < SLICE_S and (chosen := self._select_heap(now)):
-            spent_s += self._admit_next(chosen, now)
+        while spent_s < SLICE_S and (next_heap := self._select_heap(now)):
+            spent_s += self._admit_next(next_heap, now)
         if self._select_heap(now) or any(_is_starved(heap, now) for heap in self._heaps):
             # After work that fills many slices, the loop gets time for all that is not queued.
             return now + spent_s / 4 * (spent_s > 4 * SLICE_S)
         return min((heap[0][0] for heap in self._heaps if heap), default=NEVER)
 
     def throttle_all(self, now: float) -> None:
-        """Keep all addresses to their shares for a while, even one that is alone."""
+        """Temporarily hold every address to its fair share, even without competing clients."""
         self._throttled_at = now
 
     def prune_idle_buckets(self, now: float) -> None:
-        """Drop the accounts that have their whole credit."""
+        """Discard the buckets that have refilled completely."""
         self._buckets = {
-            key: each
-            for key, each in self._buckets.items()
-            if each.queue or each.ready_at > now - MAX_CREDIT_S
+            key: bucket
+            for key, bucket in self._buckets.items()
+            if bucket.queue or bucket.ready_at > now - MAX_CREDIT_S
         }
 
     def _select_heap(self, now: float) -> list[tuple[float, int, TokenBucket[Ticket]]] | None:
-        """Return the heap to take from: by rank, but accounts in debt after all others."""
+        """Return the heap to serve next: by priority, but with indebted buckets last."""
         heaps = [heap for heap in self._heaps if heap]
         for heap in heaps:
             if heap[0][0] <= now:
@@ -174,56 +184,61 @@ class FairQueue(Generic[Ticket]):
 
     def _admit_next(self, heap: list[tuple[float, int, TokenBucket[Ticket]]], now: float) -> float:
         """Begin a request of the first account in a heap, and return its cost."""
-        account = heap[0][2]
-        queue, cost_s = account.queue, 0.0
-        while account.priority in _REJECTABLE and queue and queue[0][0] < now - MAX_WAIT_S:
+        bucket = heap[0][2]
+        queue, cost_s = bucket.queue, 0.0
+        while bucket.priority in _REJECTABLE and queue and queue[0][0] < now - MAX_WAIT_S:
             self._resolve(queue.popleft()[1], False)
         if queue:
-            cost_s = self._charge(account, now)
+            cost_s = self._charge(bucket, now)
             self._resolve(queue.popleft()[1], True)
         heappop(heap)
         if queue:
-            self._push(account)
+            self._push(bucket)
         return cost_s
 
-    def _push(self, account: TokenBucket[Ticket]) -> None:
-        heappush(self._heaps[account.priority], (account.ready_at, next(self._tiebreaker), account))
+    def _push(self, bucket: TokenBucket[Ticket]) -> None:
+        heappush(self._heaps[bucket.priority], (bucket.ready_at, next(self._tiebreaker), bucket))
 
-    def _charge(self, account: TokenBucket[Ticket], now: float) -> float:
-        """Charge a request to its account, and return what it takes of a slice."""
-        if account.priority:
-            cost_s = account.cost_s + self._write_cost_s * (account.priority is Priority.CHECKOUT)
-            owed_s = cost_s * COST_MULTIPLIER * (len(self._heaps[account.priority]) or 1)
-            free_at = max(account.ready_at, now - MAX_CREDIT_S) + owed_s
-            # The limit must not forgive a single long request, or a loop on it exceeds its share.
-            account.ready_at = min(free_at, now + max(MAX_DEBT_S, cost_s * COST_MULTIPLIER))
-        return account.cost_s / (RENEWAL_SLICE_FACTOR if account.priority <= Priority.STATUS else 1)
+    def _charge(self, bucket: TokenBucket[Ticket], now: float) -> float:
+        """Charge a request to its bucket, and return how much of the time slice it uses."""
+        if bucket.priority:
+            cost_s = bucket.cost_s + self._write_cost_s * (bucket.priority is Priority.CHECKOUT)
+            charge_s = cost_s * COST_MULTIPLIER * (len(self._heaps[bucket.priority]) or 1)
+            ready_at = max(bucket.ready_at, now - MAX_CREDIT_S) + charge_s
+            # Cap the debt, but not below one request's cost, or slow requests evade the limit.
+            bucket.ready_at = min(ready_at, now + max(MAX_DEBT_S, cost_s * COST_MULTIPLIER))
+        return bucket.cost_s / (RENEWAL_SLICE_FACTOR if bucket.priority <= Priority.STATUS else 1)
 
-    def _is_throttled(self, account: TokenBucket[Ticket], now: float) -> bool:
-        return account.ready_at > now and self._has_contention(account, now)
+    def _is_throttled(self, bucket: TokenBucket[Ticket], now: float) -> bool:
+        return bucket.ready_at > now and self._has_contention(bucket, now)
 
-    def _has_contention(self, account: TokenBucket[Ticket], now: float) -> bool:
-        """Whether the work of this account would slow down the store, or a client's checkout."""
+    def _has_contention(self, bucket: TokenBucket[Ticket], now: float) -> bool:
+        """Return whether this bucket competes with urgent work, and so must be rate limited.
+
+        That is the case while all clients are throttled, and shortly after a checkout that the
+        bucket's requests could have delayed.
+        """
         if now < self._throttled_at + CONTENTION_WINDOW_S:
             return True
-        address, wanted_at = self._last_checkout
-        if address != account.address:
-            return now < wanted_at + CONTENTION_WINDOW_S
-        is_own_rival = (
-            account.priority not in _CHECKOUT_PRIORITIES and now < wanted_at + SAME_ADDRESS_WINDOW_S
+        address, checkout_at = self._last_checkout
+        if address != bucket.address:
+            return now < checkout_at + CONTENTION_WINDOW_S
+        delays_same_address = (
+            bucket.priority not in _CHECKOUT_PRIORITIES
+            and now < checkout_at + SAME_ADDRESS_WINDOW_S
         )
-        return is_own_rival or now < self._previous_checkout[1] + CONTENTION_WINDOW_S
+        return delays_same_address or now < self._previous_checkout[1] + CONTENTION_WINDOW_S
 
 
-def _is_over_share(account: TokenBucket[Ticket], now: float) -> bool:
-    # An account that is held to its share is always about to be free.
-    return account.ready_at > now - MAX_DEBT_S
+def _is_over_share(bucket: TokenBucket[Ticket], now: float) -> bool:
+    # A throttled bucket hovers around zero debt, hence the margin.
+    return bucket.ready_at > now - MAX_DEBT_S
 
 
 def _is_starved(heap: list[tuple[float, int, TokenBucket[Ticket]]], now: float) -> bool:
-    """Whether higher ranks starve the first account, or its requests pile up."""
+    """Return whether the top bucket is starved by higher priorities, or its backlog is too long."""
     if not heap:
         return False
-    free_at, _, account = heap[0]
-    is_late = account.queue[0][0] < now - MAX_WAIT_S
-    return is_late and (free_at <= now or len(account.queue) > MAX_BACKLOG)
+    ready_at, _, bucket = heap[0]
+    is_overdue = bucket.queue[0][0] < now - MAX_WAIT_S
+    return is_overdue and (ready_at <= now or len(bucket.queue) > MAX_BACKLOG)

@@ -1,8 +1,8 @@
-"""Accept connections, and decide which of them stay open.
+"""Accept connections, and decide which to keep alive.
 
-Desktops renew in a circle, so the least recently used connection is always the next one needed.
-Therefore those that have a place keep it, and a connection beyond the limit is closed after its
-answer: only the excess pays for new handshakes.
+Clients renew their leases in rotation, so LRU eviction would always close the connection that is
+needed next. Instead, keep-alive connections retain their slots, and any beyond the limit are closed
+after one response. Only the excess clients pay for repeated handshakes.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from palserver.web.reconnect_estimate import ReconnectEstimator
 from palserver.web.scheduler import RequestScheduler
 
 DEFAULT_MAX_SOCKETS = 100_000
-"""Our choice: Windows has no limit on descriptors."""
+"""Applies where the system has no descriptor limit, as on Windows."""
 
 RESERVED_DESCRIPTORS = 512
-"""Descriptors that are left for files, and for the connections to etcd."""
+"""Reserved for files and etcd connections."""
 
 TRANSIENT_DESCRIPTORS = 2_000
-"""Descriptors that are left for connections beyond the limit, and for TLS handshakes."""
+"""Reserved for TLS handshakes and for connections beyond the keep-alive limit."""
 
 EVICT_SILENT_AFTER_S = 1.0
-"""When descriptors run out, a new connection that has been silent this long makes room."""
+"""When descriptors run out, a new connection is closed after this long without a request."""
 
 ACCEPT_BATCH_SIZE = 0 if sys.platform == "win32" else 32
-"""After the first. On Windows all must come from `ResetTolerantProactor`."""
+"""Extra accepts per wakeup. On Windows, every accept must go through `ResetTolerantProactor`."""
 
 RETRY_INTERVAL_S = 0.01
 SHUTDOWN_TIMEOUT_S = 1.0
@@ -52,55 +52,58 @@ log = logging.getLogger("palserver")
 
 
 def raise_descriptor_limit() -> int:
-    """Let this process open as many files as it may. Returns how many can be sockets of clients."""
-    sockets = DEFAULT_MAX_SOCKETS
+    """Raise the open file limit as far as possible, and return how many client sockets fit."""
+    max_sockets = DEFAULT_MAX_SOCKETS
     if sys.platform != "win32":
         import resource
 
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        # macOS reports no hard limit, and refuses more than 10,240.
-        for wanted in (max(soft, 10_240), hard):
+        # macOS reports an unlimited hard limit, but rejects values above 10,240.
+        for limit in (max(soft, 10_240), hard):
             with suppress(ValueError, OSError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-                soft = wanted
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+                soft = limit
         if soft != resource.RLIM_INFINITY:
-            sockets = soft - min(RESERVED_DESCRIPTORS, soft // 3)
-    return sockets
+            max_sockets = soft - min(RESERVED_DESCRIPTORS, soft // 3)
+    return max_sockets
 
 
 class WebServer:
-    """The listening sockets of a node, and its connections: ``sockets_limit`` at most.
+    """Manages a node's listening sockets and client connections.
 
     Attributes:
-        limit: How many connections stay open between requests.
+        max_keepalive: How many connections may stay open between requests.
     """
 
-    def __init__(self, node: ServerNode, max_sockets: int, execute: CommandHandler) -> None:
+    def __init__(self, node: ServerNode, max_sockets: int, run_command: CommandHandler) -> None:
+        """Configure uvicorn and the connection tracking for up to ``max_sockets`` clients."""
         self.node, self._max_sockets = node, max_sockets
         self.max_keepalive = max_sockets - min(TRANSIENT_DESCRIPTORS, max_sockets // 4)
-        wanted = node.settings.max_connections or self.max_keepalive
-        if wanted > self.max_keepalive:
+        requested = node.settings.max_connections or self.max_keepalive
+        if requested > self.max_keepalive:
             log.warning(
                 "%s is %d, but the limit on open files allows %d. Raise that limit:"
                 " ulimit -n, or LimitNOFILE= for systemd.",
                 replace_flags_with_ini_keys("--max-connections", node.settings),
-                wanted,
+                requested,
                 self.max_keepalive,
             )
-        self.max_keepalive = min(self.max_keepalive, wanted)
-        # Those with a place, the least recently used first; and all others, the oldest first.
+        self.max_keepalive = min(self.max_keepalive, requested)
+        # Keep-alive connections and their time of last use, least recently used first.
         self._keepalive: OrderedDict[ClientConnection, float] = OrderedDict()
+        # New and single-request connections and their start time, oldest first.
         self._transient: OrderedDict[ClientConnection, float] = OrderedDict()
         self._open_tasks: dict[ClientConnection, asyncio.Task[None]] = {}
         self._accept_tasks: list[asyncio.Task[None]] = []
         self._has_warned_full = False
         self._reconnect_estimator = ReconnectEstimator()
+        # TLS sockets queue for a handshake slot. The dict maps slot holders to their addresses.
         self._accept_queue = AcceptQueue(self._admit)
         self._handshake_slots: dict[ClientConnection, str] = {}
         self.scheduler = RequestScheduler(node.is_store_lagging, node.store_cpu_cost_s)
         self.state = ServerState()
         self.config = Config(
-            create_app(node, self.scheduler, execute),
+            create_app(node, self.scheduler, run_command),
             interface="asgi3",
             ws="none",
             log_config=None,
@@ -111,38 +114,39 @@ class WebServer:
         self.config.load()
 
     async def serve(self, sockets: Sequence[socket.socket]) -> None:
-        """Accept connections until `close`, and end those that are overdue until cancelled."""
-        self._accept_tasks = [asyncio.create_task(self._accept_loop(each)) for each in sockets]
+        """Start accepting connections, then run housekeeping once a second until cancelled."""
+        self._accept_tasks = [asyncio.create_task(self._accept_loop(sock)) for sock in sockets]
         while True:
             self.state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
             now = time.monotonic()
-            # After the sleep, so that what arrived while the process was frozen has been read.
+            # Take the time before sleeping: if the process was suspended, pending input must be
+            # read before any connection is considered timed out.
             await asyncio.sleep(1)
-            for each in [
-                each for each in (*self._keepalive, *self._transient) if each.deadline < now
+            for conn in [
+                conn for conn in (*self._keepalive, *self._transient) if conn.deadline < now
             ]:
-                self._abort(each)
+                self._abort(conn)
             self._accept_queue.sweep()
             self.scheduler.fair_queue.prune_idle_buckets(time.perf_counter())
             await self._update_adaptive_ttl()
 
     async def _update_adaptive_ttl(self) -> None:
-        """Tell the node how long its desktops would need to connect again."""
+        """Adapt the lease TTL, so that all clients can reconnect in time after a failover."""
         node = self.node
-        desktops = node.master.count_checkouts() if node.master else 0
+        clients = node.master.count_checkouts() if node.master else 0
         if len(self._keepalive) < self.max_keepalive:
-            # One program may hold many leases. Beyond the limit, connections do not tell how many.
-            desktops = min(desktops, len(self._keepalive))
-        handshakes_s = await self._reconnect_estimator.estimate_s(desktops, node.files.tls)
+            # One client may hold many leases. Below the limit, connections are the better count.
+            clients = min(clients, len(self._keepalive))
+        reconnect_s = await self._reconnect_estimator.estimate_s(clients, node.files.tls)
         failover_s = node.store.view().failover_s
-        node.adaptive_ttl.update(handshakes_s, ttl_s=node.config.ttl_s, failover_s=failover_s)
+        node.adaptive_ttl.update(reconnect_s, ttl_s=node.config.ttl_s, failover_s=failover_s)
 
     def add_listener(self, sock: socket.socket) -> None:
-        """Accept connections on a further socket, once `serve` runs."""
+        """Accept connections on an additional socket. `serve` must already be running."""
         self._accept_tasks.append(asyncio.create_task(self._accept_loop(sock)))
 
     async def close(self) -> None:
-        """Stop accepting, let the last replies leave, and close all connections."""
+        """Stop accepting, wait briefly for in-flight requests, and close all connections."""
         for task in self._accept_tasks:
             task.cancel()
         self._accept_queue.close()
@@ -153,12 +157,12 @@ class WebServer:
         await asyncio.gather(
             *self._accept_tasks, *self._open_tasks.values(), return_exceptions=True
         )
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # Let the aborted transports run their callbacks.
 
-    # --- for connections --------------------------------------------------------------------------
+    # --- keep-alive -------------------------------------------------------------------------------
 
     def try_keep_alive(self, connection: ClientConnection) -> bool:
-        """Note a request. Returns whether its connection stays open after the answer."""
+        """Record a request, and return whether its connection may stay open after the response."""
         now = time.monotonic()
         if connection in self._keepalive:
             self._keepalive.move_to_end(connection)
@@ -168,8 +172,8 @@ class WebServer:
             if not self._has_warned_full:
                 self._has_warned_full = True
                 log.warning(
-                    "%d connections are open, which is the limit (%s). Further"
-                    " clients are served, but need a new connection for each request.",
+                    "Reached the limit of %d open connections (%s). Additional clients are"
+                    " still served, but must reconnect for each request.",
                     self.max_keepalive,
                     replace_flags_with_ini_keys("--max-connections", self.node.settings),
                 )
@@ -178,18 +182,18 @@ class WebServer:
         return True
 
     def remove_connection(self, connection: ClientConnection) -> None:
-        """Note that a connection has ended."""
+        """Stop tracking a closed connection."""
         self._keepalive.pop(connection, None)
         self._transient.pop(connection, None)
 
     def _evict_idle_connection(self, now: float) -> bool:
-        """Close a connection that no lease can depend on, if there is one."""
+        """Close the least recently used connection if it has been idle for a whole lease TTL."""
         oldest, used_at = next(iter(self._keepalive.items()))
         ttl_s = max(self.node.config.ttl_s, self.node.adaptive_ttl.extended_ttl_s)
-        is_unused = used_at < now - ttl_s and not oldest.is_waiting_for_server
-        if is_unused:
+        is_idle = used_at < now - ttl_s and not oldest.is_waiting_for_server
+        if is_idle:
             self._abort(oldest)
-        return is_unused
+        return is_idle
 
     def _abort(self, connection: ClientConnection) -> None:
         self.remove_connection(connection)
@@ -201,6 +205,7 @@ class WebServer:
     # --- new connections --------------------------------------------------------------------------
 
     async def _accept_loop(self, listener: socket.socket) -> None:
+        """Accept connections until cancelled, pausing while no file descriptors are free."""
         loop = asyncio.get_running_loop()
         listener.setblocking(False)
         with listener:
@@ -210,13 +215,13 @@ class WebServer:
                     self._on_accept(*await loop.sock_accept(listener))
                     self._drain_backlog(listener)
                 except OSError:
-                    # The client has left, or the system lacks descriptors or memory.
+                    # The client disconnected, or the system is out of descriptors or memory.
                     await asyncio.sleep(RETRY_INTERVAL_S)
-                # asyncio's own loops accept without a pause as long as clients wait.
+                # sock_accept() need not yield while clients are waiting, so let other tasks run.
                 await asyncio.sleep(0)
 
     def _drain_backlog(self, listener: socket.socket) -> None:
-        """Empty the system's queue, where a client would wait behind all those of a loop."""
+        """Drain the listen backlog, where a flood from one client would delay all others."""
         with suppress(BlockingIOError):
             for _ in range(min(self._free_sockets, ACCEPT_BATCH_SIZE)):
                 self._on_accept(*listener.accept())
@@ -255,10 +260,10 @@ class WebServer:
         return connection
 
     async def _wait_for_free_descriptor(self) -> None:
-        """Wait until there is a descriptor. Meanwhile new clients wait in the system's queue."""
+        """Wait for a free file descriptor, evicting new connections that send no request."""
         while self._free_sockets <= 0:
             silent = next(
-                (each for each in self._transient if not each.is_waiting_for_server), None
+                (conn for conn in self._transient if not conn.is_waiting_for_server), None
             )
             if silent and self._transient[silent] < time.monotonic() - EVICT_SILENT_AFTER_S:
                 self._abort(silent)
@@ -267,13 +272,16 @@ class WebServer:
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _open(self, connection: ClientConnection, sock: socket.socket) -> None:
-        """Give a socket to its connection; with TLS, when the handshake has its turn."""
+        """Attach an accepted socket to its HTTP protocol, performing a TLS handshake if needed.
+
+        Handshakes are expensive, so they are rate limited and charged to the client's address.
+        """
         try:
-            has_tls = self.node.files.tls and await self._wait_to_start_tls(connection, sock)
+            use_tls = self.node.files.tls and await self._wait_to_start_tls(connection, sock)
             connection.is_waiting_for_server = False
-            # Not only after the handshake, which a silent client never completes.
+            # Release the slot first, because a silent client never completes its handshake.
             self._release_handshake_slot(connection)
-            tls = self.node.files.tls if has_tls else None
+            tls = self.node.files.tls if use_tls else None
             if tls:
                 tls.sslobject_class = handshakes.TimedSSLObject
             await asyncio.get_running_loop().connect_accepted_socket(
@@ -285,17 +293,20 @@ class WebServer:
             if connection.tls:
                 handshakes.record_cost(self.scheduler, connection.address, connection.tls)
         except OSError:
-            pass  # the client has left, or does not speak TLS
+            pass  # The client disconnected, or does not speak TLS.
         finally:
             del self._open_tasks[connection]
-            if not connection.client:
+            if not connection.client:  # The connection was never established.
                 self.remove_connection(connection)
 
     async def _wait_to_start_tls(self, connection: ClientConnection, sock: socket.socket) -> bool:
-        """Wait for the turn of a handshake. Returns False for a client that may go without."""
+        """Wait until the scheduler admits this connection's TLS handshake, and return True.
+
+        Returns False instead if plain HTTP is allowed and the client is using it.
+        """
         try:
             if self.node.settings.allow_plain:
-                # Until its first byte, it is a silent connection that `_make_room` may close.
+                # Until the client sends something, the connection may be evicted as idle.
                 connection.is_waiting_for_server = False
                 if not await handshakes.detect_tls(sock, connections.REQUEST_TIMEOUT_S):
                     return False
@@ -304,5 +315,5 @@ class WebServer:
         except BaseException:
             sock.close()
             raise
-        self._transient[connection] = time.monotonic()
+        self._transient[connection] = time.monotonic()  # Restart the eviction timer.
         return True

@@ -1,4 +1,4 @@
-"""Answer the requests of the license protocol, each in its turn."""
+"""Prioritize, schedule and handle license API requests."""
 
 from __future__ import annotations
 
@@ -22,68 +22,73 @@ from palserver.wire import codec
 
 OVERLOADED = problem_response(
     "overloaded",
-    "The server is busy, and cannot take more requests from this address at the moment.",
+    "The server is busy and cannot accept more requests from this address right now.",
     retry_after_s=1.0,
 )
 
 REPEAT_RENEWAL_WINDOW_S = 1.0
-"""A lease that was renewed this recently is in no danger, so a loop on it gets no priority."""
+"""A lease renewed this recently is not at risk, so renewing it again gets a lower priority."""
 
 
 class LicenseApiEndpoint:
-    """Answers clients. The codec routes, so that a wrong path or method gets a problem too."""
+    """The license API's ASGI endpoint. The codec does the routing, so 404 and 405 are JSON too."""
 
     def __init__(self, node: ServerNode, scheduler: RequestScheduler) -> None:
-        self._node, self._scheduler = node, scheduler
+        self._node = node
+        self._scheduler = scheduler
         self._recently_renewed: set[str] = set()
         self._window_started_at = 0.0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
-        node, method, headers, body = self._node, scope["method"], scope["headers"], b""
+        """Handle a request, and charge its processing time, excluding waits, to the client."""
+        node = self._node
+        method = scope["method"]
+        headers = scope["headers"]
+        body = b""
         path = scope["path"].replace("?", "%3F")
         if query := scope["query_string"]:
             path += f"?{unquote(query)}"
-        address, began = scope["client"][0], perf_counter()
+        address = scope["client"][0]
+        started_at = perf_counter()
         call: ClientCall | codec.Reply
         try:
             body = await read_body(headers, receive)
-            began = perf_counter()
+            started_at = perf_counter()
             node.guard.check_host_and_origin(headers)
             call = codec.decode_request(
                 method=method, path=path, headers=headers, body=body, address=address
             )
-            rank = self._prioritize(call, began)
-        except codec.Refused as refused:
-            call, rank = encode_rejection(node, refused), Priority.REPORT
+            priority = self._prioritize(call, started_at)
+        except codec.Refused as error:
+            call = encode_rejection(node, error)
+            priority = Priority.REPORT
         except ClientDisconnect:
             return
-        account, cost_s = (
-            self._scheduler.fair_queue.get_bucket(rank, address),
-            perf_counter() - began,
-        )
-        has_turn = await self._scheduler.wait_for_admission(account)
-        began = perf_counter()
+        bucket = self._scheduler.fair_queue.get_bucket(priority, address)
+        cost_s = perf_counter() - started_at
+        is_admitted = await self._scheduler.wait_for_admission(bucket)
+        started_at = perf_counter()
         if isinstance(call, codec.Reply):
-            reply = call
-        elif refused_as := node.reject_if_unauthorized(call, headers) if has_turn else OVERLOADED:
-            reply = encode_outcome(node, refused_as)
+            response = call
+        elif rejection := node.reject_if_unauthorized(call, headers) if is_admitted else OVERLOADED:
+            response = encode_outcome(node, rejection)
         else:
-            answer = node.handle_call(call)
-            if not answer.done():
-                cost_s += perf_counter() - began
-                await (answer if node.master else _wait_unless_disconnected(answer, receive))
-                if answer.cancelled():
+            future = node.handle_call(call)
+            if not future.done():
+                cost_s += perf_counter() - started_at
+                await (future if node.master else _wait_unless_disconnected(future, receive))
+                if future.cancelled():
                     return
-                began = perf_counter()
-            reply = encode_outcome(node, answer.result())
+                started_at = perf_counter()
+            response = encode_outcome(node, future.result())
         if node.guard.signer:
-            reply = node.guard.signer.sign((method, path, body), headers, reply)
-        if has_turn:
-            account.record_cost(cost_s + perf_counter() - began)
-        await send_response(send, reply)
+            response = node.guard.signer.sign((method, path, body), headers, response)
+        if is_admitted:
+            bucket.record_cost(cost_s + perf_counter() - started_at)
+        await send_response(send, response)
 
     def _prioritize(self, call: ClientCall, now: float) -> Priority:
+        """Choose a request's scheduling priority, which also decides if it is shed under load."""
         request = call.request
         if isinstance(request, Renew):
             return self._prioritize_renewal(request, now)
@@ -91,7 +96,8 @@ class LicenseApiEndpoint:
             return Priority.REPORT
         if isinstance(request, Status):
             return Priority.STATUS
-        # A refusal would keep returned seats from others, or cost a seat or a place in the queue.
+        # Check-ins and retries of an active checkout get STATUS priority, which is never shed.
+        # Shedding them would leave seats blocked, or cost the client its seat or queue position.
         if isinstance(request, Return):
             ids = request.ids
         else:
@@ -103,35 +109,40 @@ class LicenseApiEndpoint:
         return next(filter(master.is_held, ids), None) if master else None
 
     def _prioritize_renewal(self, request: Renew, now: float) -> Priority:
-        """Return a rank that is never refused, unless the master knows none of the ids."""
-        held = self._find_active_id(request.ids)
-        if held is None:
+        """Give a lease renewal top priority, unless it is for unknown leases or a rapid repeat.
+
+        The exceptions keep a misbehaving client from crowding out real renewals.
+        """
+        lease_id = self._find_active_id(request.ids)
+        if lease_id is None:
+            # REPORT is shed under load, and only the master can be sure that a lease is unknown.
             return Priority.REPORT if self._node.master else Priority.STATUS
         if now > self._window_started_at + REPEAT_RENEWAL_WINDOW_S:
-            self._recently_renewed, self._window_started_at = set(), now
-        if held in self._recently_renewed:
-            return Priority.STATUS
-        self._recently_renewed.add(held)
+            self._recently_renewed = set()
+            self._window_started_at = now
+        if lease_id in self._recently_renewed:
+            return Priority.STATUS  # Rate limited, but never shed.
+        self._recently_renewed.add(lease_id)
         return Priority.RENEWAL
 
 
 def encode_outcome(node: ServerNode, outcome: ApiResponse) -> codec.Reply:
-    """Encode an outcome, with the members of every reply."""
+    """Encode a request's outcome, adding the fields common to all responses."""
     return codec.write_reply(outcome.status, {**node.common_response_fields(), **outcome.body})
 
 
-def encode_rejection(node: ServerNode, refused: codec.Refused) -> codec.Reply:
-    """Encode the refusal of a request."""
+def encode_rejection(node: ServerNode, error: codec.Refused) -> codec.Reply:
+    """Encode the error response to an invalid request."""
     return codec.write_reply(
-        refused.status, node.common_response_fields() | refused.body(), allow=refused.allow
+        error.status, node.common_response_fields() | error.body(), allow=error.allow
     )
 
 
-async def _wait_unless_disconnected(answer: ResponseFuture, receive: Receive) -> None:
-    """Wait for the reply to a parked request, and cancel the request if its client leaves."""
-    gone = asyncio.ensure_future(receive())
-    gone.add_done_callback(lambda _: answer.cancel())
+async def _wait_unless_disconnected(future: ResponseFuture, receive: Receive) -> None:
+    """Wait for a long poll's response, and cancel it if the client disconnects."""
+    disconnected = asyncio.ensure_future(receive())
+    disconnected.add_done_callback(lambda _: future.cancel())
     try:
-        await asyncio.wait([answer])
+        await asyncio.wait([future])
     finally:
-        gone.cancel()
+        disconnected.cancel()

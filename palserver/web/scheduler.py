@@ -1,4 +1,4 @@
-"""Let requests and TLS handshakes wait on the event loop until `FairQueue` gives them their turn."""
+"""Suspend requests and TLS handshakes on the event loop until `FairQueue` admits them."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from palserver.model.timing import NEVER
 from palserver.web.fair_queue import FairQueue, Priority, TokenBucket
 
 REJECTION_DELAY_S = 0.5
-"""A refusal costs as much as a renewal, so a loop that ignores it must not get the next at once."""
+"""A rejection costs as much as a renewal, so it is delayed to slow down tight retry loops."""
 
 MIN_TIMER_S = 0.001
-"""A shorter timer of uvloop fires at once."""
+"""uvloop fires shorter timers immediately."""
 
 STORE_LAG_PAUSE_S = 0.1
-"""Between two slices while the store is late: time for a whole call to etcd."""
+"""The pause between slices while the store is lagging: long enough for a complete etcd call."""
 
 ITERATIONS_PER_HANDSHAKE = 16
-"""Turns of the loop without a slice, after each TLS handshake."""
+"""How many event loop iterations admit no queued work after each TLS handshake."""
 
 Admission = asyncio.Future[bool]
 
 
 class RequestScheduler:
-    """Begins a slice of the waiting work in each turn of the loop.
+    """Admits one time slice of queued work per event loop iteration.
 
-    What does not pass through it, such as the exchange with etcd, waits for one slice in each
-    turn. If that makes it late, the slices pause, and then no address gets more than its share.
+    Unscheduled work, such as etcd traffic, is delayed by one slice per iteration. If the store lags
+    as a result, the scheduler pauses between slices and holds every address to its fair share.
 
     Attributes:
-        refused: How many requests were refused since the start.
+        rejected_count: The number of requests rejected since startup.
     """
 
-    def __init__(self, is_store_late: Callable[[], bool], write_cost_s: float) -> None:
-        self._is_store_late = is_store_late
+    def __init__(self, is_store_lagging: Callable[[], bool], write_cost_s: float) -> None:
+        self._is_store_lagging = is_store_lagging
         self._loop = asyncio.get_running_loop()
         self.fair_queue: FairQueue[Admission] = FairQueue(_resolve, write_cost_s)
         self.rejected_count = 0
@@ -43,61 +43,66 @@ class RequestScheduler:
         self._next_slice_at = NEVER
         self._iterations_to_skip = 0
 
-    async def wait_for_admission(self, account: TokenBucket[Admission]) -> bool:
-        """Wait until a request may be worked on (True), or until its refusal may be sent."""
+    async def wait_for_admission(self, bucket: TokenBucket[Admission]) -> bool:
+        """Wait until a request is admitted (True) or rejected due to overload (False)."""
         now = perf_counter()
-        if self.fair_queue.try_admit(account, now):
+        if self.fair_queue.try_admit(bucket, now):
             return True
-        turn: Admission = self._loop.create_future()
-        self.fair_queue.enqueue(account, turn, now)
-        # An account that waited already has its time.
-        if len(account.queue) == 1:
+        admission: Admission = self._loop.create_future()
+        self.fair_queue.enqueue(bucket, admission, now)
+        # If the bucket already had queued requests, a wakeup is already scheduled.
+        if len(bucket.queue) == 1:
             self._schedule_slice(now, now)
-        if await turn:
+        if await admission:
             return True
         self.rejected_count += 1
+        # Delay and rate limit the rejection itself, to slow down clients that retry immediately.
         await asyncio.sleep(REJECTION_DELAY_S)
         await self.wait_for_admission(
-            self.fair_queue.get_bucket(Priority.REJECTION, account.address)
+            self.fair_queue.get_bucket(Priority.REJECTION, bucket.address)
         )
         return False
 
     def on_handshake(self) -> None:
-        """Leave the next turns of the loop to the work that does not wait here.
+        """Admit no queued work for a few event loop iterations, so that etcd calls can progress.
 
-        A handshake computes for several milliseconds, and a call to etcd takes dozens of turns.
-        With a handshake in each turn, as after a failover, the new master would not renew its
-        lease in etcd in time. An empty turn costs some microseconds.
+        A TLS handshake takes milliseconds, and an etcd call takes dozens of iterations. With a
+        handshake in each, as after a failover, the master could not renew its etcd lease in time.
+        An empty iteration only costs microseconds.
         """
         self._iterations_to_skip = min(
             self._iterations_to_skip + ITERATIONS_PER_HANDSHAKE, 3 * ITERATIONS_PER_HANDSHAKE
         )
 
-    def _schedule_slice(self, at: float, now: float) -> None:
-        if at < self._next_slice_at and self._next_slice_at > now:
+    def _schedule_slice(self, run_at: float, now: float) -> None:
+        """Schedule the next batch of requests for ``run_at``, unless one is due by then."""
+        if run_at < self._next_slice_at and self._next_slice_at > now:
             if self._next_slice:
                 self._next_slice.cancel()
-            self._next_slice_at = at
-            if at <= now:
+            self._next_slice_at = run_at
+            if run_at <= now:
                 self._next_slice = self._loop.call_soon(self._run_slice)
             else:
                 self._next_slice = self._loop.call_later(
-                    max(at - now, MIN_TIMER_S), self._run_slice
+                    max(run_at - now, MIN_TIMER_S), self._run_slice
                 )
 
     def _run_slice(self) -> None:
-        if self._iterations_to_skip:
+        """Admit a batch of queued requests and reschedule, backing off if storage is lagging."""
+        if self._iterations_to_skip:  # Yield to other tasks after a TLS handshake.
             self._iterations_to_skip -= 1
             self._next_slice = self._loop.call_soon(self._run_slice)
             return
-        now, self._next_slice, self._next_slice_at = perf_counter(), None, NEVER
-        is_late = self._is_store_late()
-        if is_late:
+        now = perf_counter()
+        self._next_slice = None
+        self._next_slice_at = NEVER
+        is_lagging = self._is_store_lagging()
+        if is_lagging:
             self.fair_queue.throttle_all(now)
         next_at = self.fair_queue.run_slice(now)
-        self._schedule_slice(max(next_at, now + STORE_LAG_PAUSE_S) if is_late else next_at, now)
+        self._schedule_slice(max(next_at, now + STORE_LAG_PAUSE_S) if is_lagging else next_at, now)
 
 
-def _resolve(turn: Admission, may_begin: bool) -> None:  # noqa: FBT001 - a callback
-    if not turn.done():
-        turn.set_result(may_begin)
+def _resolve(admission: Admission, is_admitted: bool) -> None:  # noqa: FBT001 - a callback
+    if not admission.done():
+        admission.set_result(is_admitted)

@@ -13,10 +13,9 @@ RETRY_INTERVAL_S = 0.2
 
 
 class RepeatingTask:
-    """Runs the coroutine function ``job`` over and over in a background task.
+    """Runs the coroutine function ``job`` repeatedly in a background task.
 
-    ``job`` is started again 0.2 s after it has returned or raised EtcdError. Any other error ends
-    the task.
+    It is restarted shortly after it returns or raises EtcdError. Any other error stops the task.
     """
 
     def __init__(self, job: Callable[[], Awaitable[None]]) -> None:
@@ -24,10 +23,7 @@ class RepeatingTask:
         self._task: asyncio.Task[None] | None = None
 
     def ensure_running(self) -> None:
-        """Start the background task that repeats the job, unless it is already running.
-
-        If an unexpected error has ended the task, that error is raised here instead.
-        """
+        """Start the task if necessary. If it has crashed, re-raise its exception instead."""
         if self._task is None:
             self._task = asyncio.create_task(self._repeat())
         elif self._task.done():
@@ -35,7 +31,7 @@ class RepeatingTask:
             task.result()
 
     async def stop(self) -> None:
-        """Cancel the task, and return when it has ended."""
+        """Cancel the task and wait for it to finish."""
         if self._task is not None:
             await cancel_and_wait(self._task)
             self._task = None

@@ -1,7 +1,6 @@
-"""Make the TLS certificates for etcd's members, and the certificate authority that signs them.
+"""Generate TLS certificates for the etcd members, and the CA that signs them.
 
-That authority must sign nothing else, since whoever has a certificate from it can connect to etcd
-and change the seat table.
+The CA must sign nothing else: any certificate that it issues grants write access to the seat table.
 """
 
 from __future__ import annotations
@@ -28,42 +27,45 @@ PEM = serialization.Encoding.PEM
 Key = ec.EllipticCurvePrivateKey
 
 
-def write_missing_certificates(folder: Path, members: Sequence[EtcdMember]) -> Iterator[Path]:
-    """Write the certificate files for etcd that ``folder`` lacks, and yield each new path.
+def write_missing_certificates(directory: Path, members: Sequence[EtcdMember]) -> Iterator[Path]:
+    """Create the etcd CA and member certificates that do not exist yet, yielding each new path.
 
-    These are the certificate authority's certificate and private key, and one file for each of the
-    etcd ``members``. Raises OSError or ValueError.
+    Raises OSError, or ValueError if the existing CA files are invalid.
     """
-    make_private_directory(folder)
-    if not (folder / CA_FILE).exists():
+    make_private_directory(directory)
+    if not (directory / CA_FILE).exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        yield _write(folder / CA_KEY_FILE, private_pem(key))
-        yield _write(folder / CA_FILE, _create_ca_certificate(key))
-    issuer = x509.load_pem_x509_certificate((folder / CA_FILE).read_bytes())
-    signer = serialization.load_pem_private_key((folder / CA_KEY_FILE).read_bytes(), None)
-    if not isinstance(signer, Key) or signer.public_key() != issuer.public_key():
-        raise ValueError(f"{CA_KEY_FILE} is not the key that was made with {CA_FILE}")
+        yield _write_private_file(directory / CA_KEY_FILE, private_pem(key))
+        yield _write_private_file(directory / CA_FILE, _create_ca_certificate(key))
+    issuer = x509.load_pem_x509_certificate((directory / CA_FILE).read_bytes())
+    ca_key = serialization.load_pem_private_key((directory / CA_KEY_FILE).read_bytes(), None)
+    if not isinstance(ca_key, Key) or ca_key.public_key() != issuer.public_key():
+        raise ValueError(f"the key in {CA_KEY_FILE} does not match {CA_FILE}")
     for member in members:
-        path = folder / member.certificate_file
+        path = directory / member.certificate_file
         if not path.exists():
-            yield _write(path, _issue(member.host, issuer.subject, signer))
+            yield _write_private_file(path, _issue_certificate(member.host, issuer.subject, ca_key))
 
 
 def _create_ca_certificate(key: Key) -> bytes:
     name = build_subject("palserver etcd authority")
-    return add_ca_extensions(_builder(name, key, name)).sign(key, hashes.SHA256()).public_bytes(PEM)
+    return (
+        add_ca_extensions(_new_builder(name, key, name))
+        .sign(key, hashes.SHA256())
+        .public_bytes(PEM)
+    )
 
 
-def _issue(host: str, issuer: x509.Name, signer: Key) -> bytes:
+def _issue_certificate(host: str, issuer: x509.Name, ca_key: Key) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
-    builder = _builder(build_subject("palserver etcd member"), key, issuer)
-    builder = add_member_extensions(builder, host, signer.public_key())
-    return builder.sign(signer, hashes.SHA256()).public_bytes(PEM) + private_pem(key)
+    builder = _new_builder(build_subject("palserver etcd member"), key, issuer)
+    builder = add_member_extensions(builder, host, ca_key.public_key())
+    return builder.sign(ca_key, hashes.SHA256()).public_bytes(PEM) + private_pem(key)
 
 
 def add_ca_extensions(builder: x509.CertificateBuilder) -> x509.CertificateBuilder:
-    """Add the X.509 extensions of an authority that signs the certificates of etcd members."""
-    # It signs only certificates and revocation lists.
+    """Add the X.509 extensions for a CA that signs etcd member certificates."""
+    # Only key_cert_sign and crl_sign are set.
     usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
     builder = builder.add_extension(usage, critical=True)
     return builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -74,12 +76,8 @@ def add_member_extensions(
     host: str,
     issuer: ec.EllipticCurvePublicKey | Ed25519PublicKey,
 ) -> x509.CertificateBuilder:
-    """Add the X.509 extensions that the certificate of the etcd member on ``host`` needs.
-
-    They let the member act as a TLS server and as a TLS client. ``issuer`` is the public key of the
-    authority that will sign the certificate.
-    """
-    # A member compares the source address of a peer with its certificate.
+    """Add the X.509 extensions that let the etcd member on ``host`` be a TLS server and client."""
+    # etcd checks a peer's source address against its certificate. On loopback, that is 127.0.0.1.
     hosts = dict.fromkeys([host, "127.0.0.1"] if is_loopback(host) else [host])
     for extension in (
         x509.SubjectAlternativeName(map(_alternative_name, hosts)),
@@ -90,7 +88,7 @@ def add_member_extensions(
     return builder
 
 
-def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.CertificateBuilder:
+def _new_builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
     public = key.public_key()
     builder = x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
@@ -98,10 +96,10 @@ def _builder(subject: x509.Name, key: Key, issuer: x509.Name) -> x509.Certificat
     return builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
 
 
-def build_subject(text: str) -> x509.Name:
-    """Return an X.509 name with ``text`` as its organization, for the subject of a certificate."""
-    # No common name: with users enabled, etcd's gateway refuses a certificate that has one.
-    return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, text)])
+def build_subject(organization: str) -> x509.Name:
+    """Return a certificate subject that consists of an organization name."""
+    # With authentication enabled, etcd's gateway rejects certificates that have a common name.
+    return x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
@@ -112,11 +110,11 @@ def _alternative_name(host: str) -> x509.GeneralName:
 
 
 def private_pem(key: Key | Ed25519PrivateKey) -> bytes:
-    """Return a private key in the form that etcd reads: unencrypted PKCS #8 in PEM."""
+    """Serialize a private key as unencrypted PKCS #8 in PEM, which etcd can read."""
     return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
-def _write(path: Path, content: bytes) -> Path:
+def _write_private_file(path: Path, content: bytes) -> Path:
     with open(path, "xb", opener=open_private) as file:
         file.write(content)
     return path

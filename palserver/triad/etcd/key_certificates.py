@@ -1,13 +1,12 @@
 """Derive etcd's TLS certificates from a server's signing key and the license. No I/O.
 
-Each server acts as the certificate authority of its own etcd member, and trusts the three public
-keys on the SERVER lines. TLS needs each trusted public key in the form of a certificate, a *trust
-anchor*. A server lacks the private keys of the other two, so it signs all three anchors with its
-own. That works because neither Go nor OpenSSL checks the signature of an anchor (RFC 5280, 6.1.1:
-only its name and its public key count).
+Each server is the CA for its local etcd member, and trusts the three public keys on the SERVER
+lines. TLS needs each of them wrapped in a certificate, a trust anchor. A server does not have its
+peers' private keys, so it signs all three anchors itself. This works because neither Go nor OpenSSL
+verifies an anchor's signature: only its name and public key matter (RFC 5280, 6.1.1).
 
-The same private key and license always give the same certificates, and these never expire. So they
-need no backup and no renewal, and they stay valid on a machine whose clock is wrong.
+The certificates are deterministic and never expire, so they need no backup or renewal, and remain
+valid on a machine whose clock is wrong.
 """
 
 from __future__ import annotations
@@ -35,11 +34,7 @@ _NO_EXPIRY = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5
 
 
 class MemberCredentials(NamedTuple):
-    """What an etcd member needs for TLS.
-
-    ``anchors`` are the certificates that it trusts, as PEM. ``chain`` and ``key`` are its own
-    certificates and its private key.
-    """
+    """An etcd member's trusted certificates (in PEM), certificate chain and private key."""
 
     trust_anchors: bytes
     chain: list[x509.Certificate]
@@ -47,43 +42,44 @@ class MemberCredentials(NamedTuple):
 
     @property
     def identity_pem(self) -> bytes:
-        """The etcd member's certificate chain and private key, as the content of one PEM file."""
-        return b"".join(each.public_bytes(PEM) for each in self.chain) + private_pem(self.key)
+        """The certificate chain and private key as a single PEM file."""
+        return b"".join(certificate.public_bytes(PEM) for certificate in self.chain) + private_pem(
+            self.key
+        )
 
 
 def derive_member_credentials(
     server_key: Ed25519PrivateKey, host: str, trusted: Iterable[str]
 ) -> MemberCredentials:
-    """Return the TLS certificates and the TLS private key for the etcd member on ``host``.
+    """Derive an etcd member's TLS credentials, so that no certificate files need distributing.
 
-    They are computed from two inputs. ``server_key`` is the private key with which this server
-    signs its answers. ``trusted`` has the public keys of the three SERVER lines, in hexadecimal
-    digits.
+    ``server_key``, this server's signing key, acts as the CA. ``trusted`` has the hex-encoded
+    public keys of all three servers.
     """
-    # The member gets a key of its own, so that etcd never has the key that signs the answers.
+    # Derive a separate key, so that etcd never sees the server's signing key.
     seed = HKDF(SHA256(), 32, None, b"palserver etcd member").derive(server_key.private_bytes_raw())
     key = Ed25519PrivateKey.from_private_bytes(seed)
-    own = _build_trust_anchor(server_key.public_key(), server_key)
-    builder = _builder(
-        build_subject("palserver etcd member"), key.public_key(), own.subject, serial=2
+    ca = _build_trust_anchor(server_key.public_key(), server_key)
+    builder = _new_builder(
+        build_subject("palserver etcd member"), key.public_key(), ca.subject, serial=2
     )
     certificate = add_member_extensions(builder, host, server_key.public_key()).sign(
         server_key, None
     )
-    keys = [Ed25519PublicKey.from_public_bytes(bytes.fromhex(each)) for each in sorted({*trusted})]
-    anchors = b"".join(_build_trust_anchor(each, server_key).public_bytes(PEM) for each in keys)
-    # By the anchor in the chain, `handshakes` tells a wrong key from certificate files.
-    return MemberCredentials(anchors, [certificate, own], key)
+    keys = [Ed25519PublicKey.from_public_bytes(bytes.fromhex(peer)) for peer in sorted({*trusted})]
+    anchors = b"".join(_build_trust_anchor(peer, server_key).public_bytes(PEM) for peer in keys)
+    # With the CA in the chain, a peer's TLS probe can tell a wrong key from a file-based CA.
+    return MemberCredentials(anchors, [certificate, ca], key)
 
 
 def _build_trust_anchor(key: Ed25519PublicKey, signer: Ed25519PrivateKey) -> x509.Certificate:
-    # The name depends on the key alone, since the servers may spell a host differently.
+    # The name depends only on the key, because the servers may spell a host name differently.
     unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, key.public_bytes_raw().hex())
     name = x509.Name([*build_subject("palserver server key"), unit])
-    return add_ca_extensions(_builder(name, key, name, serial=1)).sign(signer, None)
+    return add_ca_extensions(_new_builder(name, key, name, serial=1)).sign(signer, None)
 
 
-def _builder(
+def _new_builder(
     subject: x509.Name, key: Ed25519PublicKey, issuer: x509.Name, *, serial: int
 ) -> x509.CertificateBuilder:
     builder = x509.CertificateBuilder(issuer, subject, key, serial)

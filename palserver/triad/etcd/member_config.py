@@ -1,4 +1,4 @@
-"""The configuration of an etcd cluster with a member on each machine of a license. No I/O."""
+"""Configure an etcd cluster with one member per SERVER line of the license. No I/O."""
 
 from __future__ import annotations
 
@@ -14,11 +14,7 @@ from palclient.errors import ConfigError
 CA_FILE = "etcd-ca.pem"
 DEFAULT_PORT = 2379
 ELECTION_TIMEOUT_MS = 500
-"""How long etcd's members wait for their silent leader before they elect another.
-
-It is half of etcd's default. When etcd's leader fails, there is thus a new one before the master's
-etcd lease of 3 s ends, and the master can go on.
-"""
+"""Half of etcd's default, so that a new leader is elected within the master's 3 s etcd lease."""
 
 MAX_ELECTION_TIMEOUT_MS = 5_000
 
@@ -27,12 +23,11 @@ MemberConfig = Mapping[str, str | int | Mapping[str, str | bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdMember:
-    """The address of one of a triad's three etcd processes.
+    """The identity and address of one of a triad's etcd members.
 
-    It serves etcd's clients on ``port``, and the other etcd members on ``port + 1``.
-
-    ``key`` is the public key on its machine's SERVER line, if the triad derives its TLS
-    certificates for etcd from those public keys. Otherwise it is empty.
+    Attributes:
+        port: The client port. The peer port is ``port + 1``.
+        public_key: The key on the SERVER line if TLS certificates are derived from it, else "".
     """
 
     name: str
@@ -46,51 +41,48 @@ class EtcdMember:
         return f"{self.name}-etcd.pem"
 
     def url(self, *, for_peers: bool = False, host: str = "") -> str:
-        """Return this etcd member's URL for clients, or with ``for_peers`` for the other members.
-
-        If ``host`` is given, the URL has that host instead of the member's own.
-        """
+        """Return the member's client or peer URL, optionally with a different ``host``."""
         host = host or self.host
         return f"https://{f'[{host}]' if ':' in host else host}:{self.port + for_peers}"
 
 
 def build_members(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[EtcdMember]:
-    """Return the three etcd members for the hosts of the SERVER lines. Raises ConfigError.
+    """Define an etcd member for each of the license's three SERVER hosts. Raises ConfigError.
 
-    Members on the same host get different names and ports.
+    Members that share a host get distinct names and port pairs.
     """
     if len(hosts) != 3:
-        advice = "A single server needs no etcd. For a triad, ask the publisher for a license."
+        advice = (
+            "A single server does not need etcd. Ask the publisher if you need a triad license."
+        )
         raise ConfigError(f"The license has {len(hosts)} SERVER lines, not 3.", advice=advice)
     members: list[EtcdMember] = []
-    for host in [each.strip("[]").lower() for each in hosts]:
+    for host in [raw_host.strip("[]").lower() for raw_host in hosts]:
         if host == "this_host" or not re.fullmatch(r"[\w:][\w.:-]*", host, re.ASCII):
-            advice = "On each SERVER line, write the name under which the others reach that host."
+            advice = "On each SERVER line, use a host name that the other servers can reach."
             raise ConfigError(f"etcd cannot use the host {host!r}.", advice=advice)
-        before = sum(each.host == host for each in members)
-        name = host.replace(":", "_") + (f"-{before + 1}" if before else "")
-        members.append(EtcdMember(name=name, host=host, port=port + 2 * before))
+        duplicates = sum(member.host == host for member in members)
+        name = host.replace(":", "_") + (f"-{duplicates + 1}" if duplicates else "")
+        members.append(EtcdMember(name=name, host=host, port=port + 2 * duplicates))
     return members
 
 
-def reconcile_members(known: Sequence[EtcdMember], named: Sequence[EtcdMember]) -> list[EtcdMember]:
-    """Return the etcd members that a running server must use after it has reread a new license.
+def reconcile_members(
+    current: Sequence[EtcdMember], licensed: Sequence[EtcdMember]
+) -> list[EtcdMember]:
+    """Return the etcd members to use after a new license is loaded into a running server.
 
-    ``known`` are the members in use so far, and ``named`` are the members of the new license. The
-    result is normally ``named``. But when the new license only renames a machine, so that its
-    public key is the same, the old host name is kept. That machine's TLS certificate is valid only
-    for the old name until it restarts.
+    A machine that was only renamed (its public key is unchanged) keeps its current entry, because
+    its TLS certificate is only valid for the old host name until it restarts.
     """
-    keys = [each.public_key for each in known]
-    return [known[keys.index(e.public_key)] if keys.count(e.public_key) == 1 else e for e in named]
+    keys = [member.public_key for member in current]
+    return [
+        current[keys.index(e.public_key)] if keys.count(e.public_key) == 1 else e for e in licensed
+    ]
 
 
 def listen_address(host: str) -> str:
-    """Return the IP address on which the etcd member for ``host`` listens by default.
-
-    An IP address is returned as it is, and ``localhost`` gives 127.0.0.1. Any other name gives
-    0.0.0.0, since etcd cannot listen on a host name.
-    """
+    """Return the default bind address for ``host``. etcd cannot bind to a host name."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -98,30 +90,20 @@ def listen_address(host: str) -> str:
 
 
 def election_timeout_ms(lease_s: int) -> int:
-    """Return etcd's election timeout in milliseconds, for etcd leases of ``lease_s`` seconds.
-
-    The timeout is how long etcd's members wait for a silent leader before they elect another. It is
-    500 ms for an etcd lease of 3 s, and 1,500 ms for one of 11 s.
-    """
-    # A site that chooses a long etcd lease probably has a slow network. There the timeout must be
-    # longer too, since etcd needs it to be ten round trips between its members.
+    """Scale etcd's election timeout to the master's lease: 500 ms for 3 s, 1,500 ms for 11 s."""
+    # A long lease suggests a slow network, and etcd needs a timeout of at least ten round trips.
     return min(MAX_ELECTION_TIMEOUT_MS, ELECTION_TIMEOUT_MS * max(1, lease_s // 3))
 
 
 def leader_change_delay_s(lease_s: int) -> float:
-    """Return how many seconds longer a failover takes if etcd's leader fails with the master.
-
-    The result is three of etcd's election timeouts plus 0.5 s. The timeout is `election_timeout_ms` for an
-    etcd lease of ``lease_s`` seconds, but at least etcd's default of 1 s. For example, a
-    ``lease_s`` of 3 gives 3 * 1 + 0.5 = 3.5 s.
-    """
-    # etcd needs up to two timeouts to elect a new leader, which then extends all etcd leases by one
-    # more timeout. It takes another 0.5 s to remove an etcd lease that has ended.
+    """Return how much longer a failover takes if etcd's leader fails along with the master."""
+    # An election takes up to two timeouts (assume at least etcd's default of 1 s). The new leader
+    # extends all leases by a third timeout, and needs another 0.5 s to revoke an expired one.
     return 3 * max(1.0, election_timeout_ms(lease_s) / 1000) + 0.5
 
 
 def build_member_config(
-    own: EtcdMember,
+    local: EtcdMember,
     members: Sequence[EtcdMember],
     *,
     data_dir: Path,
@@ -131,11 +113,11 @@ def build_member_config(
     join: bool,
     timeout_ms: int = ELECTION_TIMEOUT_MS,
 ) -> MemberConfig:
-    """Return the settings of the etcd member ``own``, named as in etcd's configuration file.
+    """Return the contents of etcd's configuration file for the ``local`` member.
 
-    With ``joins``, the member enters a running cluster instead of founding a new one.
+    With ``join``, the member joins an existing cluster instead of bootstrapping a new one.
     """
-    listen = listen_address(own.host)
+    listen = listen_address(local.host)
     security: dict[str, str | bool] = {
         "cert-file": str(cert),
         "key-file": str(key),
@@ -143,13 +125,15 @@ def build_member_config(
         "client-cert-auth": True,
     }
     return {
-        "name": own.name,
+        "name": local.name,
         "data-dir": str(data_dir),
-        "listen-client-urls": own.url(host=listen),
-        "advertise-client-urls": own.url(),
-        "listen-peer-urls": own.url(for_peers=True, host=listen),
-        "initial-advertise-peer-urls": own.url(for_peers=True),
-        "initial-cluster": ",".join(f"{each.name}={each.url(for_peers=True)}" for each in members),
+        "listen-client-urls": local.url(host=listen),
+        "advertise-client-urls": local.url(),
+        "listen-peer-urls": local.url(for_peers=True, host=listen),
+        "initial-advertise-peer-urls": local.url(for_peers=True),
+        "initial-cluster": ",".join(
+            f"{member.name}={member.url(for_peers=True)}" for member in members
+        ),
         "initial-cluster-state": "existing" if join else "new",
         "initial-cluster-token": "palserver",
         "heartbeat-interval": timeout_ms // 10,
@@ -158,7 +142,7 @@ def build_member_config(
         "auto-compaction-retention": "5m",
         # Otherwise a member keeps 100,000 writes in memory.
         "snapshot-count": 10_000,
-        # In the configuration file of etcd 3.4, both are off by default.
+        # etcd 3.4 disables these two by default when it uses a configuration file.
         "enable-grpc-gateway": True,
         "pre-vote": True,
         "client-transport-security": security,
@@ -167,7 +151,7 @@ def build_member_config(
 
 
 def format_yaml(configuration: MemberConfig) -> list[str]:
-    """Return an etcd member's settings as the lines of a YAML file for ``etcd --config-file``."""
+    """Format a member's configuration as YAML lines for ``etcd --config-file``."""
     lines = []
     for name, value in configuration.items():
         if isinstance(value, Mapping):

@@ -1,8 +1,7 @@
-"""Find out by a TLS handshake whether two members of etcd trust each other, and say why not.
+"""Diagnose certificate mismatches between etcd members with a test handshake.
 
-etcd's own log says only "bad certificate", which does not tell the administrator what to correct.
-The handshake goes to the port that etcd members use among themselves, because that port answers
-even while etcd has no quorum.
+etcd only logs "bad certificate", which does not tell the administrator what to fix. The probes use
+the peer port, which responds even without a quorum.
 """
 
 from __future__ import annotations
@@ -21,62 +20,56 @@ from palserver.triad.etcd.member_config import CA_FILE, EtcdMember
 REQUEST_TIMEOUT_S = 2.0
 CONNECT_TIMEOUT_S = 3.0
 TLS_ALERT_TIMEOUT_S = 0.5
-"""How long to wait for a refusal. With TLS 1.3 it comes only after the handshake seems done."""
+"""How long to wait for a rejection after the handshake."""
 
-# Results of OpenSSL's check of a chain (X509_V_ERR_...).
+# OpenSSL's certificate verification errors (X509_V_ERR_*).
 _UNKNOWN_ROOT = 19
 _UNKNOWN_ISSUER = 20
 
 
 class HandshakeResult(Enum):
-    """The result of a TLS handshake that tests whether another etcd member trusts this server."""
+    """The result of a test handshake with another etcd member."""
 
     TRUSTED = auto()
-    REJECTED_BY_PEER = (
-        auto()
-    )  #: this server trusts the member, but the member does not trust this server
-    UNTRUSTED_KEY = auto()  #: the member's chain ends in a key that this server does not trust
-    UNKNOWN_CA = auto()  #: the member has a certificate file of an unknown authority
-    UNKNOWN = auto()  #: no answer, or a failure that `Health` reports
+    REJECTED_BY_PEER = auto()  #: We trust the peer, but it does not trust us.
+    UNTRUSTED_KEY = auto()  #: The peer's chain ends in a key that we do not trust.
+    UNKNOWN_CA = auto()  #: The peer uses a certificate file from an unknown CA.
+    UNKNOWN = auto()  #: No response, or a failure that `EtcdHealthMonitor` reports.
 
 
 async def probe_tls(member: EtcdMember, tls: ssl.SSLContext) -> HandshakeResult:
-    """Test by a TLS handshake whether this server and the etcd ``member`` trust each other.
-
-    The connection goes to the port that etcd members use among themselves, and no data is sent.
-    ``tls`` has this server's certificate and the certificates that it trusts.
-    """
-    name = member.host.removesuffix(".")
+    """Test for mutual trust by making a TLS handshake with an etcd member's peer port."""
+    server_name = member.host.removesuffix(".")
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(
-                member.host, member.port + 1, ssl=tls, server_hostname=name
+                member.host, member.port + 1, ssl=tls, server_hostname=server_name
             )
         try:
+            # In TLS 1.3, the rejection of a client certificate only arrives after the handshake.
             with suppress(TimeoutError):
                 async with asyncio.timeout(TLS_ALERT_TIMEOUT_S):
                     await reader.read(1)
         finally:
             writer.transport.abort()
     except ssl.SSLCertVerificationError as error:
-        known = {
+        results = {
             _UNKNOWN_ROOT: HandshakeResult.UNTRUSTED_KEY,
             _UNKNOWN_ISSUER: HandshakeResult.UNKNOWN_CA,
         }
-        return known.get(error.verify_code, HandshakeResult.UNKNOWN)
+        return results.get(error.verify_code, HandshakeResult.UNKNOWN)
     except (OSError, UnicodeError) as error:
-        is_refusal = any(each in str(error) for each in ("BAD_CERTIFICATE", "UNKNOWN_CA"))
-        return HandshakeResult.REJECTED_BY_PEER if is_refusal else HandshakeResult.UNKNOWN
+        is_rejected = any(alert in str(error) for alert in ("BAD_CERTIFICATE", "UNKNOWN_CA"))
+        return HandshakeResult.REJECTED_BY_PEER if is_rejected else HandshakeResult.UNKNOWN
     return HandshakeResult.TRUSTED
 
 
 async def query_peer_port(
     member: EtcdMember, path: str, tls: ssl.SSLContext, body: Any = None
 ) -> Any:
-    """Send an HTTP GET for ``path`` to an etcd ``member``, and return the JSON of its answer.
+    """GET a JSON document from an etcd member's peer port, or return None on failure.
 
-    The request goes to the port that etcd members use among themselves, which answers even while
-    etcd has no quorum. The result is None if the member does not answer. ``body`` is sent as JSON.
+    Unlike the client port, the peer port responds even without a quorum.
     """
     url = httpx.URL(f"{member.url(for_peers=True)}/{path}")
     with suppress(httpx.HTTPError, OSError, ValueError):
@@ -88,33 +81,33 @@ async def query_peer_port(
     return None
 
 
-def explain_trust_failure(own: EtcdMember, other: EtcdMember, outcome: HandshakeResult) -> str:
-    """Return a warning that says why two etcd members do not trust each other, with the remedy.
+def explain_trust_failure(local: EtcdMember, peer: EtcdMember, result: HandshakeResult) -> str:
+    """Explain how to fix a TLS trust failure between two etcd members, or return "" if none.
 
-    ``own`` is this server's member, and ``outcome`` is from its handshake with ``other``. The
-    result is empty if the handshake has shown no such fault.
+    A member with a ``public_key`` derives its certificates from the license; others use files.
     """
-    same_license = "Give all three servers the same license, and run `palserver reread`."
-    if own.public_key and outcome is HandshakeResult.UNKNOWN_CA:
+    same_license = "Install the same license on all three servers, and run `palserver reread`."
+    if local.public_key and result is HandshakeResult.UNKNOWN_CA:
         return (
-            f"{own.host} lacks the certificate files for etcd that {other.host} uses. Put {CA_FILE}"
-            f" and {own.certificate_file} of `palserver etcd-certificates` beside its license, and"
-            f" restart it. If {other.host} has the setting etcd, {own.host} needs that too."
+            f"{local.host} is missing the etcd certificate files that {peer.host} uses. Copy"
+            f" {CA_FILE} and {local.certificate_file} (from `palserver etcd-certificates`) next to"
+            f" its license, and restart it. If {peer.host} uses the etcd setting, add it on"
+            f" {local.host} too."
         )
-    if own.public_key and outcome is HandshakeResult.UNTRUSTED_KEY:
+    if local.public_key and result is HandshakeResult.UNTRUSTED_KEY:
         return (
-            f"The etcd member of {other.host} does not have the key of its SERVER line in the"
-            f" license of {own.host}. {same_license} If it uses certificate files for etcd,"
-            f" {own.host} needs them too."
+            f"The etcd member on {peer.host} uses a key that does not match its SERVER line in the"
+            f" license on {local.host}. {same_license} If that member uses etcd certificate files,"
+            f" {local.host} needs them too."
         )
-    if own.public_key and outcome is HandshakeResult.REJECTED_BY_PEER:
+    if local.public_key and result is HandshakeResult.REJECTED_BY_PEER:
         return (
-            f"The etcd member of {other.host} refuses the key of {own.host}, which its license"
-            f" lacks. {same_license} If {own.host} has been replaced, stop it."
+            f"The etcd member on {peer.host} rejects {local.host}, whose key is not in its"
+            f" license. {same_license} If {local.host} has been replaced, stop it."
         )
-    if outcome is HandshakeResult.UNTRUSTED_KEY:
+    if result is HandshakeResult.UNTRUSTED_KEY:
         return (
-            f"{other.host} lacks the certificate files for etcd that {own.host} uses. Put {CA_FILE}"
-            f" and {other.certificate_file} beside its license, and restart it."
+            f"{peer.host} is missing the etcd certificate files that {local.host} uses. Copy"
+            f" {CA_FILE} and {peer.certificate_file} next to its license, and restart it."
         )
     return ""

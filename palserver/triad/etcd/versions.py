@@ -1,8 +1,8 @@
-"""Which versions of etcd can run together, and to which version a site should upgrade next.
+"""etcd version compatibility checks and upgrade advice.
 
-etcd is upgraded by one minor version at a time
-(https://etcd.io/docs/v3.6/upgrades/upgrading-etcd/). etcd does not check that itself: beside a
-member of version 3.6, members of 3.4 crash at each start.
+etcd must be upgraded one minor version at a time
+(https://etcd.io/docs/v3.6/upgrades/upgrading-etcd/), but does not enforce this: 3.4 members crash
+on every start once the cluster has a 3.6 member.
 """
 
 from __future__ import annotations
@@ -24,10 +24,7 @@ CORRUPTING_VERSIONS = ("3.5.0", "3.5.1", "3.5.2")
 MIN_RECOMMENDED_VERSION = (3, 5, 18)
 
 MIN_ED25519_VERSION = (3, 4, 19)
-"""The first version of etcd whose official builds can read Ed25519 certificates.
-
-Earlier versions were built with Go 1.12, which does not know Ed25519.
-"""
+"""Earlier official builds use Go 1.12, which does not support Ed25519 certificates."""
 
 COMMAND_TIMEOUT_S = 30.0
 
@@ -36,11 +33,10 @@ _find_go_minor = re.compile(r"Go Version: go1\.(\d{1,4})").search
 
 
 class ReportedVersions(NamedTuple):
-    """The two version numbers that a running etcd member reports.
+    """The versions that a running etcd member reports. Either is empty if unknown.
 
-    ``member`` is the version of its etcd program. ``cluster`` is the version at which the whole
-    etcd cluster works, which is normally the lowest minor version among its members. Either is
-    empty if it is unknown.
+    ``member`` is the version of its binary. ``cluster`` is the cluster-wide protocol version,
+    normally the lowest minor version of any member.
     """
 
     member: str
@@ -48,16 +44,13 @@ class ReportedVersions(NamedTuple):
 
 
 def extract_version(text: object) -> str:
-    """Return the first version number, such as ``3.5.18``, in ``text``; empty if it has none."""
-    found = _find_version(str(text))
-    return found[0] if found else ""
+    """Return the first version number in ``text``, such as ``3.5.18``, or "" if there is none."""
+    match = _find_version(str(text))
+    return match[0] if match else ""
 
 
 def warnings(versions: Mapping[str, str]) -> Iterator[str]:
-    """Warn of etcd versions that can corrupt data, and of members with different minor versions.
-
-    ``versions`` has the version of each member, by its URL.
-    """
+    """Yield warnings about unsafe or mixed etcd versions, given each member's version by URL."""
     for version in sorted({*versions.values()}.intersection(CORRUPTING_VERSIONS)):
         yield f"etcd {version} can corrupt its data when it crashes. {_upgrade_advice(version)}"
     if len(minors := sorted(set(map(_minor_version, versions.values())))) > 1:
@@ -70,7 +63,7 @@ def warnings(versions: Mapping[str, str]) -> Iterator[str]:
 
 
 def advice(versions: Collection[str]) -> Iterator[str]:
-    """Yield a sentence for each of these etcd versions that works, but should be replaced."""
+    """Yield an upgrade recommendation for each etcd version that works but is outdated."""
     for version in sorted({*versions}.difference(CORRUPTING_VERSIONS)):
         if _parse_version(version) < MIN_RECOMMENDED_VERSION:
             why = (
@@ -81,35 +74,34 @@ def advice(versions: Collection[str]) -> Iterator[str]:
             yield f"etcd {version} works, but {why}. {_upgrade_advice(version)}"
 
 
-def check_compatible(own: str, others: Mapping[str, ReportedVersions]) -> None:
-    """Raise PalError if an etcd member of version ``own`` could not run beside the ``others``."""
-    if not own or not others:
+def check_compatible(local: str, peers: Mapping[str, ReportedVersions]) -> None:
+    """Raise PalError if the ``local`` etcd version cannot safely join the running peers."""
+    if not local or not peers:
         return
-    minors = [_minor_version(own), *(_minor_version(each.member) for each in others.values())]
-    agreed = max(_minor_version(each.cluster) for each in others.values())
-    if _minor_version(own) < agreed:
+    minors = [_minor_version(local), *(_minor_version(peer.member) for peer in peers.values())]
+    agreed = max(_minor_version(peer.cluster) for peer in peers.values())
+    if _minor_version(local) < agreed:
         why = f"their cluster takes no member older than {_format_version(agreed)}"
-        wanted = agreed
-    elif any(max(minors[0], each) > _next_minor(min(minors[0], each)) for each in minors):
+        target = agreed
+    elif any(max(minors[0], peer) > _next_minor(min(minors[0], peer)) for peer in minors):
         why = "etcd cannot skip a minor version"
-        wanted = _next_minor(min(minors))
+        target = _next_minor(min(minors))
     else:
         return
-    running = _format_member_versions({host: each.member for host, each in others.items()})
+    running = _format_member_versions({host: peer.member for host, peer in peers.items()})
     raise PalError(
-        f"its program is etcd {own}, they run {running}, and {why}.",
-        advice=f"Install the latest release of etcd {_format_version(wanted)} on this machine.",
+        f"its program is etcd {local}, they run {running}, and {why}.",
+        advice=f"Install the latest release of etcd {_format_version(target)} on this machine.",
     )
 
 
-def explain_ed25519(description: str) -> str:
-    """Return a warning if an etcd program cannot read Ed25519 certificates, or else "".
+def explain_ed25519(version_output: str) -> str:
+    """Return a warning if ``etcd --version`` shows a build without Ed25519 support, or else "".
 
-    ``description`` is the output of ``etcd --version``. An old etcd gets no warning if it was built
-    with Go 1.13 or later, as by some Linux distributions, since Go provides the support.
+    The support comes from Go 1.13, so some Linux distributions' builds of older versions have it.
     """
-    version = extract_version(description.partition("\n")[0])
-    go = _find_go_minor(description)
+    version = extract_version(version_output.partition("\n")[0])
+    go = _find_go_minor(version_output)
     if not version or _parse_version(version) >= MIN_ED25519_VERSION or (go and int(go[1]) >= 13):
         return ""
     return (
@@ -119,50 +111,49 @@ def explain_ed25519(description: str) -> str:
 
 
 def program_version(program: Path) -> str:
-    """Run ``etcd --version``, and return the version number; empty if that fails. Blocks."""
+    """Return the version of an etcd binary, or "" if it cannot be run. Blocks."""
     return extract_version(read_version_output(program).partition("\n")[0])
 
 
 def read_version_output(program: Path) -> str:
-    """Return what ``etcd --version`` prints; empty if the program cannot be run. Blocks."""
+    """Return the output of ``etcd --version``, or "" if it cannot be run. Blocks."""
     with suppress(OSError, subprocess.SubprocessError):
         command = [str(program), "--version"]
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
-        return done.stdout.decode(errors="replace")
+        return result.stdout.decode(errors="replace")
     return ""
 
 
 async def query_peers(
     members: Iterable[EtcdMember], tls: ssl.SSLContext
 ) -> dict[str, ReportedVersions]:
-    """Ask these etcd ``members`` for their versions, and return the answers by member name.
+    """Return the versions of the etcd members that respond, by member name.
 
-    A member that does not answer is left out. The request goes to the port that etcd members use
-    among themselves, because the port for clients is silent until etcd has first had a quorum.
+    This uses the peer port, because the client port does not respond until etcd first has a quorum.
     """
-    found: dict[str, ReportedVersions] = {}
+    versions: dict[str, ReportedVersions] = {}
 
-    async def ask(member: EtcdMember) -> None:
-        answer = await query_peer_port(member, "version", tls)
+    async def query(member: EtcdMember) -> None:
+        response = await query_peer_port(member, "version", tls)
         with suppress(LookupError, TypeError):
-            if version := extract_version(answer["etcdserver"]):
-                found[member.name] = ReportedVersions(
-                    version, extract_version(answer["etcdcluster"])
+            if version := extract_version(response["etcdserver"]):
+                versions[member.name] = ReportedVersions(
+                    version, extract_version(response["etcdcluster"])
                 )
 
-    await asyncio.gather(*map(ask, members))
-    return found
+    await asyncio.gather(*map(query, members))
+    return versions
 
 
 def _upgrade_advice(version: str) -> str:
-    wanted = min(MIN_RECOMMENDED_VERSION[:2], _next_minor(_minor_version(version)))
-    return f"Upgrade it, one member at a time, to the latest release of {_format_version(wanted)}."
+    target = min(MIN_RECOMMENDED_VERSION[:2], _next_minor(_minor_version(version)))
+    return f"Upgrade to the latest {_format_version(target)} release, one member at a time."
 
 
 def _format_member_versions(versions: Mapping[str, str]) -> str:
@@ -181,5 +172,5 @@ def _next_minor(minor: tuple[int, ...]) -> tuple[int, ...]:
     return minor[0], minor[1] + 1
 
 
-def _format_version(minor: tuple[int, ...]) -> str:
-    return ".".join(map(str, minor))
+def _format_version(version: tuple[int, ...]) -> str:
+    return ".".join(map(str, version))

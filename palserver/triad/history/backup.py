@@ -1,15 +1,13 @@
-"""Copies of each server's usage history in etcd, so that a report outlives the loss of a machine.
+"""Back up each server's usage history to etcd, so that reports survive the loss of a machine.
 
-Each server copies its history day by day, to etcd keys ``history/ID/DAY/WEIGHT/PART``. ID
-identifies the history file, and PART numbers the pieces of a day that has many rows.
+The keys are ``history/ID/DAY/WEIGHT/PART``. ID identifies the history file, and PART numbers the
+chunks of a large day. Other files, such as ``hosts.db``, use their stem in place of ``history``.
 
-WEIGHT is the sum of all counters of that day, such as checkouts and denials. The counters only
-grow, so each newer version of a day has a greater WEIGHT, and thus new etcd keys. A delayed write
-of an older version therefore cannot overwrite a newer one. A reader that finds several versions
-takes the largest value of each counter.
+WEIGHT is the sum of the day's counters. These only increase, so it acts as a version number: each
+version has its own keys, and a delayed write cannot overwrite a newer one. A reader that finds
+several versions takes the maximum of each counter.
 
-When all days have been copied, the server writes its name to ``history/ID/server``. Other kinds of
-history, such as the usage by host, use their file's name in place of ``history``.
+Once every day is uploaded, the server writes its name to ``history/ID/server``.
 """
 
 from __future__ import annotations
@@ -34,56 +32,46 @@ SERVER_KEY = "server"
 ROWS_PER_PART = 1_000
 MIN_SYNC_INTERVAL_S = 1.0
 MAX_BYTES_PER_S = 20_000
-"""The most bytes of usage history per second that a server writes to etcd, on average.
-
-After a large write the server pauses for longer. Otherwise etcd could fill up, since it keeps each
-old version of a value until it is compacted.
-"""
+"""Limits the average upload rate, because etcd keeps every old value until it is compacted."""
 
 RETRY_INTERVAL_S = 5.0
 
-_WEIGHTS = """
+_WEIGHTS_SQL = """
 SELECT day, total(1 + peak + licensed + seat_s * 1000 + checkouts + denials + queued) FROM days
 WHERE day >= ? GROUP BY day
 """
 
 
 class HistoryBackup:
-    """Copies one file of a server's usage history to etcd.
-
-    ``name`` is stored in etcd beside the copy, and says whose history it is. It is normally the
-    server's ``port@host``.
-    """
+    """Keeps the etcd backup of one usage history file up to date."""
 
     def __init__(self, etcd: EtcdClient, file: HistoryDatabase, name: str) -> None:
+        """Track changes to ``file`` for a backup labeled ``name``, normally ``port@host``."""
         self._etcd = etcd
         self._file = file
         self._path = file.path
         self._name = name
         self._changed = asyncio.Event()
-        # The first day that may differ: "" for all of them, None for none.
+        # The earliest day that needs uploading: "" for all days, None for none.
         self._dirty_since: str | None = ""
         self._sync_lock = asyncio.Lock()
-        self._suppress_errors = ErrorSuppressor("the copy of the usage history in etcd")
+        self._suppress_errors = ErrorSuppressor("the usage history backup in etcd")
         file.on_add = self.on_change
 
     def on_change(self, day: str = "") -> None:
-        """Note that the usage history has changed from ``day`` on, and must be copied to etcd.
-
-        An empty ``day`` stands for all days.
-        """
+        """Schedule an upload of the history from ``day`` on, or of all of it by default."""
         self._mark_dirty(day)
         self._changed.set()
 
     async def run(self) -> None:
-        """Copy this server's usage history to etcd whenever it changes, until cancelled."""
+        """Back up the usage history to etcd whenever it changes, until cancelled."""
         while True:
             self._changed.clear()
             written_bytes = await self.sync()
-            is_due = self._dirty_since is not None and not self._changed.is_set()
+            needs_retry = self._dirty_since is not None and not self._changed.is_set()
             await asyncio.sleep(
                 RETRY_INTERVAL_S
-                if is_due
+                if needs_retry
                 else max(MIN_SYNC_INTERVAL_S, written_bytes / MAX_BYTES_PER_S)
             )
             try:
@@ -91,25 +79,26 @@ class HistoryBackup:
                     if self._dirty_since is None:
                         await self._changed.wait()
             except TimeoutError:
-                self.on_change()
+                self.on_change()  # Recheck the whole backup after an idle hour.
 
     async def sync(self) -> int:
-        """Copy the changed days of this server's usage history to etcd; return the bytes written.
+        """Upload the changed days of the usage history to etcd, and return the bytes written.
 
-        After a failure the result is 0, and those days stay marked for the next attempt.
+        On failure this returns 0, and the days stay dirty for the next attempt.
         """
         async with self._sync_lock:
             if (since := self._dirty_since) is None:
                 return 0
             self._dirty_since = None
-            is_done = False
+            succeeded = False
             written_bytes = 0
             try:
-                # The store already warns of a failing etcd, and the node of a failing history file.
+                # etcd and database failures are already reported elsewhere.
                 with self._suppress_errors, suppress(EtcdError, sqlite3.Error):
-                    written_bytes, is_done = await self._upload_changes(since), True
+                    written_bytes = await self._upload_changes(since)
+                    succeeded = True
             finally:
-                if not is_done:
+                if not succeeded:
                     self._mark_dirty(since)
             return written_bytes
 
@@ -117,49 +106,50 @@ class HistoryBackup:
         self._dirty_since = day if self._dirty_since is None else min(self._dirty_since, day)
 
     async def _upload_changes(self, since: str) -> int:
-        """Copy the changed days of the usage history to etcd, and return the bytes written.
+        """Upload the days that changed from ``since`` on, and return the bytes written.
 
-        Only days from the date ``since`` on are looked at; if it is empty, all days are. Earlier
-        versions of these days are deleted from etcd, and so are days that are too old to keep.
+        An empty ``since`` covers all days. Superseded versions and expired days are deleted.
         """
         if self._path.name != HISTORY_FILE and not self._path.exists():
             return 0
         etcd = self._etcd
-        top = _key_prefix(self._path)
+        root = _key_prefix(self._path)
         if self._path.name == HOSTS_FILE and not self._file.id:
-            # The first rows by host make this file, long after the start.
+            # This file is created by its first write, possibly long after startup.
             self._file.create()
-        history, weights = await asyncio.to_thread(self._read_weights, since)
-        if not history:
-            # The file was moved away, and the new one must not pass for the old one.
+        history_id, weights = await asyncio.to_thread(self._read_weights, since)
+        if not history_id:
+            # The file was replaced. Give the new one its own ID, and retry later.
             self._file.create()
-            raise sqlite3.DatabaseError("the history has no id")
-        own = f"{top}{history}/"
+            raise sqlite3.DatabaseError("the history has no ID")
+        backup_prefix = f"{root}{history_id}/"
         written_bytes = 0
-        folders = [f"{own}{day}/" for day in weights] if since else [top]
-        keys = {key for folder in folders for key in await _list_keys(etcd, folder)}
-        by_day = defaultdict(list)
+        prefixes = [f"{backup_prefix}{day}/" for day in weights] if since else [root]
+        keys = {key for prefix in prefixes for key in await _list_keys(etcd, prefix)}
+        keys_by_day = defaultdict(list)
         for key in sorted(keys):
-            by_day[key.split("/")[2]].append(key)
-        by_day.pop(SERVER_KEY, None)
-        # Days are counted, not dated: a wrong clock must not delete anything.
-        days = sorted({*by_day, *weights})
+            keys_by_day[key.split("/")[2]].append(key)
+        keys_by_day.pop(SERVER_KEY, None)
+        # Retain a number of days rather than a date range, so a wrong clock cannot delete data.
+        days = sorted({*keys_by_day, *weights})
         for day in days[: -RETENTION.days - 1]:
-            await self._delete(by_day[day])
+            await self._delete(keys_by_day[day])
         for day in filter(weights.__contains__, reversed(days[-RETENTION.days - 1 :])):
-            version = f"{own}{day}/{weights[day]:020.0f}/"
-            if f"{version}0" not in keys:
-                written_bytes += await self._upload_day(version, history, day)
-            await self._delete([key for key in by_day[day] if own < key < version])
-        if not since and own + SERVER_KEY not in keys:
-            await etcd.transact([etcd.put_op(own + SERVER_KEY, self._name.encode())])
+            version_prefix = f"{backup_prefix}{day}/{weights[day]:020.0f}/"
+            if f"{version_prefix}0" not in keys:
+                written_bytes += await self._upload_day(version_prefix, history_id, day)
+            await self._delete(
+                [key for key in keys_by_day[day] if backup_prefix < key < version_prefix]
+            )
+        if not since and backup_prefix + SERVER_KEY not in keys:
+            await etcd.transact([etcd.put_op(backup_prefix + SERVER_KEY, self._name.encode())])
         return written_bytes
 
-    async def _upload_day(self, version: str, history: str, day: str) -> int:
-        parts = await asyncio.to_thread(self._read_parts, history, day)
-        # Part 0 comes last, and so says that all are there.
+    async def _upload_day(self, version_prefix: str, history_id: str, day: str) -> int:
+        parts = await asyncio.to_thread(self._read_parts, history_id, day)
+        # Part 0 is written last, so its presence marks the day as complete.
         for number, part in reversed(list(enumerate(parts))):
-            await self._etcd.transact([self._etcd.put_op(f"{version}{number}", part)])
+            await self._etcd.transact([self._etcd.put_op(f"{version_prefix}{number}", part)])
         return sum(map(len, parts))
 
     async def _delete(self, keys: Collection[str]) -> None:
@@ -171,11 +161,11 @@ class HistoryBackup:
 
     def _read_weights(self, since: str) -> tuple[str, dict[str, float]]:
         with self._open() as db:
-            return _read_history_id(db), dict(db.execute(_WEIGHTS, [since]))
+            return _read_history_id(db), dict(db.execute(_WEIGHTS_SQL, [since]))
 
-    def _read_parts(self, history: str, day: str) -> list[bytes]:
+    def _read_parts(self, history_id: str, day: str) -> list[bytes]:
         with self._open() as db:
-            if _read_history_id(db) != history:
+            if _read_history_id(db) != history_id:
                 raise sqlite3.DatabaseError("the history was replaced")
             rows = db.execute("SELECT * FROM days WHERE day = ?", [day])
             parts = iter(lambda: rows.fetchmany(ROWS_PER_PART), [])
@@ -183,12 +173,13 @@ class HistoryBackup:
 
 
 async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
-    """List the servers' usage histories that have a copy in etcd. Raises EtcdError.
+    """List the usage history backups in etcd. Raises EtcdError.
 
-    The result maps the id of each history to its server's name, or to "" if the copy is incomplete.
-    ``file`` is not opened: its name only selects the kind of history, such as by user or by host.
+    Maps each history ID to its server's name, or to "" if the backup is incomplete. ``file`` is not
+    opened; its name selects the kind of history, such as per-user or per-host.
     """
     keys = await _list_keys(etcd, _key_prefix(file))
+    # Keys have the form KIND/HISTORY_ID/..., and the server's name is written last.
     names = {key.split("/")[1]: "" for key in keys}
     for key in keys:
         if key.endswith(f"/{SERVER_KEY}"):
@@ -198,33 +189,26 @@ async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
 
 
 async def read_backup(
-    etcd: EtcdClient, file: Path, history: str, since: str, until: str
+    etcd: EtcdClient, file: Path, history_id: str, since: str, until: str
 ) -> list[UsageRow]:
-    """Return the rows of a server's usage history from its copy in etcd. Raises EtcdError.
+    """Read the rows of one server's usage history from its etcd backup. Raises EtcdError.
 
-    Args:
-        etcd: The client for etcd.
-        file: The path of a history file, which is not opened. Its name selects the kind of history
-            to read, such as the usage by user or the usage by host.
-        history: The id of the server's history, as `list_backups` returns it.
-        since: The first day to read, such as ``2026-03-01``; empty for no limit.
-        until: The last day to read; empty for no limit.
+    ``file`` is not opened; its name selects the kind of history, such as per-user or per-host.
+    ``since`` and ``until`` are inclusive ISO dates, or empty for no limit.
     """
     days = defaultdict(list)
-    async for _, page in etcd.read_pages(f"{_key_prefix(file)}{history}/", sizes=[50]):
+    async for _, page in etcd.read_pages(f"{_key_prefix(file)}{history_id}/", sizes=[50]):
         for key, entry in page.items():
-            day = key.split("/")[2]
+            day = key.split("/")[2]  # Keys have the form KIND/HISTORY_ID/DAY/...
             if day != SERVER_KEY and since <= day <= (until or day):
                 days[day].append(entry.value)
     return await asyncio.to_thread(_decode_backup, days.values())
 
 
 def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
-    """Decode a usage history that was read from etcd into the rows for ``palserver report``.
+    """Decode a usage history backup, given as compressed chunks per day, into report rows.
 
-    ``days`` has one list for each day, with the compressed etcd values that hold the day's rows.
-    The result has two kinds of rows: the use of a feature by all users on one day, and the use of a
-    feature by one user over all days.
+    Returns daily totals, plus one row per feature and user for the whole period.
     """
     totals = []
     users = dict[tuple[str, str], UsageRow]()
@@ -232,26 +216,25 @@ def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
         for row in _decode_day(parts):
             if row.user == ALL_USERS:
                 totals.append(row)
-            elif known := users.get(row[1:3]):
-                sums = [one + other for one, other in zip(row[5:], known[5:], strict=True)]
-                users[row[1:3]] = UsageRow._make([*row[:3], max(row.peak, known.peak), 0, *sums])
+            elif previous := users.get(row[1:3]):
+                sums = [one + other for one, other in zip(row[5:], previous[5:], strict=True)]
+                users[row[1:3]] = UsageRow._make([*row[:3], max(row.peak, previous.peak), 0, *sums])
             else:
                 users[row[1:3]] = row
     return [*totals, *users.values()]
 
 
 def _decode_day(parts: Iterable[bytes]) -> Iterable[UsageRow]:
-    """Decode the stored ``parts`` of one day of a usage history, and return its rows.
+    """Decode the compressed chunks of one day's usage history.
 
-    The ``parts`` may have an older and a newer version of the same row. A row's counters, such as
-    its number of checkouts, only grow. So the largest value of each counter is the latest one, and
-    is returned.
+    They may contain several versions of a row. Counters only increase, so the maximum of each field
+    is its latest value.
     """
     rows: dict[tuple[str, str], UsageRow] = {}
     for part in parts:
         for row in map(UsageRow._make, json.loads(zlib.decompress(part))):
-            known = rows.get(row[1:3])
-            rows[row[1:3]] = UsageRow._make(map(max, row, known)) if known else row
+            previous = rows.get(row[1:3])
+            rows[row[1:3]] = UsageRow._make(map(max, row, previous)) if previous else row
     return rows.values()
 
 
@@ -259,9 +242,9 @@ def _key_prefix(file: Path) -> str:
     return f"{file.stem}/"
 
 
-async def _list_keys(etcd: EtcdClient, folder: str) -> list[str]:
-    return [key async for _, page in etcd.read_pages(folder, keys_only=True) for key in page]
+async def _list_keys(etcd: EtcdClient, prefix: str) -> list[str]:
+    return [key async for _, page in etcd.read_pages(prefix, keys_only=True) for key in page]
 
 
 def _read_history_id(db: sqlite3.Connection) -> str:
-    return "".join(str(each) for (each,) in db.execute("SELECT id FROM identity LIMIT 1"))
+    return "".join(str(value) for (value,) in db.execute("SELECT id FROM identity LIMIT 1"))

@@ -1,7 +1,6 @@
-"""Collect the usage history of all three servers of a triad for ``palserver report``.
+"""Collect the usage history of all three servers for ``palserver report``.
 
-A running server sends its own history. When a server is down or lost, the copy of its history in
-etcd is read instead.
+Running servers send their own history. For any other server, its backup in etcd is read instead.
 """
 
 from __future__ import annotations
@@ -19,19 +18,19 @@ from palserver.triad.history.backup import HistoryBackup, list_backups, read_bac
 
 
 class HistoryCollector:
-    """Collects one kind of usage history, by user or by host, from all servers of a triad.
-
-    ``file`` is this server's own history, and ``name`` is its ``port@host``.
+    """Collects one kind of usage history, per-user or per-host, from all servers of a triad.
 
     Attributes:
-        copies: The objects that copy this server's history to etcd. There is normally one. If the
-            server was a single server before, a second object copies its history from that time.
+        backups: The local history's backup, followed by that of its standalone snapshot, if any.
     """
 
     def __init__(self, etcd: EtcdClient, file: HistoryDatabase, name: str) -> None:
+        """Set up the etcd backups for ``file``, the usage history of the server ``name``."""
         self._etcd = etcd
         self._file = file
         self._name = name
+        # A server that once ran standalone also backs up a snapshot of its history from that time,
+        # which lets reports detect usage that was duplicated by cloning the server.
         self._standalone_snapshot = HistoryDatabase(
             file.path.parent, STANDALONE_PREFIX + file.path.name
         )
@@ -40,89 +39,82 @@ class HistoryCollector:
             self.backups.append(HistoryBackup(etcd, self._standalone_snapshot, origin))
 
     async def describe(self) -> dict[str, Any]:
-        """Return the unique ``id`` of this server's usage history file, and its ``read_first_day``.
+        """Return the ID and the earliest day of the local usage history, for a report.
 
-        ``read_first_day`` is the earliest day for which the file has usage. Both values are read from
-        the file each time, since the administrator may have replaced it.
+        Neither is cached, because the administrator may replace the file.
         """
-        for past in self.backups[1:]:
-            await past.sync()
-        # Most sites record no hosts, and need no file for them.
+        # The report reads any pre-migration snapshot from etcd, so make sure that it is uploaded.
+        for snapshot_backup in self.backups[1:]:
+            await snapshot_backup.sync()
+        # Do not create the optional per-host history, which most sites never use.
         if self._file.path.name != HISTORY_FILE and not self._file.path.exists():
             return {"id": "", "first_day": ""}
         self._file.create()
         return {"id": self._file.id, "first_day": read_first_day(self._file.path)}
 
     async def read_local(self, since: str, until: str) -> dict[str, Any]:
-        """Return this server's usage history, when another server runs ``palserver report``.
-
-        The result has the history file's ``id`` and ``read_first_day``, and its ``rows`` from the day
-        ``since`` to the day ``until``. Raises ConfigError.
-        """
-        described = await self.describe()
+        """Return the local history's metadata and rows for a peer's report. Raises ConfigError."""
+        metadata = await self.describe()
         path = self._file.path
         rows = await asyncio.to_thread(read_rows, path.parent, since, until, path.name)
-        return described | {"rows": rows}
+        return metadata | {"rows": rows}
 
     async def collect_peer_rows(
-        self, answers: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
+        self, responses: Mapping[str, Mapping[str, Any]], since: str, until: str, oldest: str
     ) -> tuple[list[UsageRow], dict[str, str]]:
-        """Collect the usage history of the other two servers for ``palserver report``.
+        """Collect the peers' usage history, reading etcd backups for those that did not respond.
 
         Args:
-            answers: What each running server has sent, by server name: the id of its history file
-                and its rows. This server's own entry has no rows.
-            since: The first day of the report; empty for no limit.
-            until: The last day of the report; empty for no limit.
-            oldest: The earliest day that is read from a history's copy in etcd.
+            responses: Each running server's history ID and rows, by server name. The local server's
+                entry has no rows.
+            since: The report's first day, or "" for no limit.
+            until: The report's last day, or "" for no limit.
+            oldest: The earliest day to read from a backup.
 
         Returns:
-            Two values. The first is the usage rows of the other servers; for a server that has not
-            answered, they come from the copy of its history in etcd. The second tells which
-            histories have a complete copy in etcd. It maps the id of each to its server's name.
+            The peers' rows, and a map from history ID to server name for all complete backups.
         """
-        rows = [UsageRow._make(row) for each in answers.values() for row in each.get("rows", ())]
-        found = {each["id"]: name for name, each in answers.items()}
-        counted = [(e["id"], max(since, e.get("first_day", oldest))) for e in answers.values()]
+        rows = [UsageRow._make(row) for each in responses.values() for row in each.get("rows", ())]
+        responders = {each["id"]: name for name, each in responses.items()}
+        included = [(e["id"], max(since, e.get("first_day", oldest))) for e in responses.values()]
         path = self._file.path
-        copied = list[UsageRow]()
+        backup_rows = list[UsageRow]()
         try:
-            copies = await list_backups(self._etcd, path)
-            for history, name in copies.items():
-                # A server that could not read its id may have answered with these very rows.
-                is_answered = path.name == HISTORY_FILE and name == found.get("")
-                if history not in found and not is_answered:
-                    copied += await read_backup(
-                        self._etcd, path, history, max(since, oldest), until
+            backups = await list_backups(self._etcd, path)
+            for history_id, name in backups.items():
+                # A server that could not read its history ID may already have sent these rows.
+                responded_without_id = path.name == HISTORY_FILE and name == responders.get("")
+                if history_id not in responders and not responded_without_id:
+                    backup_rows += await read_backup(
+                        self._etcd, path, history_id, max(since, oldest), until
                     )
-                    counted.append((history, max(since, oldest)))
-            copied += await self._offset_cloned_usage(counted, until)
+                    included.append((history_id, max(since, oldest)))
+            backup_rows += await self._offset_cloned_usage(included, until)
         except EtcdError:
             return rows, {}
-        return rows + copied, {history: name for history, name in copies.items() if name}
+        return rows + backup_rows, {
+            history_id: name for history_id, name in backups.items() if name
+        }
 
     async def _offset_cloned_usage(
-        self, counted: list[tuple[str, str]], until: str
+        self, included: list[tuple[str, str]], until: str
     ) -> list[UsageRow]:
-        """Return rows with negative numbers that correct double counting in ``palserver report``.
+        """Return negative rows that correct a usage report for double counting.
 
-        A site may grow to three servers by copying the single server's state folder to each
-        machine. All three then have the same old usage history, and the report would count that
-        usage three times. Adding the returned rows to the report leaves it counted once.
-
-        ``counted`` has a pair for each usage history in the report: the id of its file, and the
-        first day that the report includes from that file. ``until`` is the report's last day.
+        If a triad was set up by cloning a standalone server, every clone has the same early
+        history. ``included`` lists the report's sources as (history ID, first day).
         """
         path = self._standalone_snapshot.path
         clones = defaultdict(list)
+        # Each server backs up its standalone history, labeled with the server that it came from.
         origins = await list_backups(self._etcd, path)
-        for history, since in counted:
-            if origin := origins.get(history):
-                clones[origin].append((history, since))
+        for history_id, since in included:
+            if origin := origins.get(history_id):
+                clones[origin].append((history_id, since))
         rows: list[UsageRow] = []
-        for same in clones.values():
-            if len(same) > 1:
+        for histories in clones.values():
+            if len(histories) > 1:
                 rows += offset_duplicates(
-                    [await read_backup(self._etcd, path, *each, until) for each in same]
+                    [await read_backup(self._etcd, path, *each, until) for each in histories]
                 )
         return rows

@@ -52,17 +52,22 @@ class RaftPosition(NamedTuple):
     commit_index: int
 
 
-def have_diverged(own: MemberState, peer: MemberState) -> bool:
-    """Return whether two states cannot belong to one history.
+def have_diverged(local: MemberState, peer: MemberState) -> bool:
+    """Return whether two states cannot belong to the same history.
 
-    ``own`` must have been read before the request for ``peer`` was sent.
+    ``local`` must have been read before the request for ``peer`` was sent.
     """
-    if peer.revision < own.revision:
-        return peer.is_linearizable or not _can_precede(peer, own)
-    return not _can_precede(own, peer)
+    if peer.revision < local.revision:
+        return peer.is_linearizable or not _can_precede(peer, local)
+    return not _can_precede(local, peer)
 
 
 def _can_precede(earlier: MemberState, later: MemberState) -> bool:
+    """Return whether ``later`` could have evolved from ``earlier`` in the same etcd history.
+
+    Checkpoints are keys that are never deleted and only increase, so any other change means that
+    the members have diverged.
+    """
     if not earlier.checkpoints.keys() <= later.checkpoints.keys():
         return False
     for name, checkpoint in later.checkpoints.items():

@@ -46,10 +46,10 @@ MAX_HASH_INTERVAL_S = 300.0  # A hash reads the member's whole database.
 MAX_STALLED_CHECKS = 6
 
 # Clients show only 500 characters of a warning, so this comes before any host names.
-_DIVERGED = (
+_DIVERGED_MESSAGE = (
     "etcd has diverged, as happens when two or more machines are reverted to snapshots. Seats may"
     " be granted twice until you rebuild etcd: stop all three servers, delete the etcd subdirectory"
-    " of each state directory, and start them again, the one with the newest state first. See"
+    " of each state directory, and restart them, beginning with the most up-to-date one. See"
     ' "Restore a triad" in the manual.'
 )
 
@@ -76,79 +76,85 @@ class DivergenceMonitor:
     """
 
     def __init__(self, data_dir: Path) -> None:
+        """Set up the state for detecting that the local etcd member's data has diverged."""
         self._path = data_dir / STATE_FILE
         self._lock = asyncio.Lock()
         self._started_at = clock.elapsed_s()
         self._next_hash_at = self._started_at
-        self.get_prefix: Callable[[], str | None] = lambda: None
-        self.is_isolated = False
-        self.is_outdated = False
+        self.get_prefix: Callable[[], str | None] = lambda: None  # The triad's etcd key prefix.
+        self.is_isolated = False  # The member conflicts with both peers, and must not run.
+        self.is_outdated = False  # It was merely rolled back, so it can safely be replaced.
+        # The names of the peers whose data differs, by detection method.
         self._checkpoint_conflicts: set[str] = set()
         self._hash_conflicts: set[str] = set()
+        # The followers' last Raft positions, and for how many checks they have not moved.
         self._positions: dict[str, RaftPosition] = {}
         self._stalled_checks = 0
 
     async def reset(self) -> None:
-        """Discard the findings about the member's data, after that has been deleted."""
+        """Clear the recorded conflicts after the member's data has been deleted."""
         async with self._lock:
             self.is_isolated = False
             self.is_outdated = False
             self._checkpoint_conflicts = set()
             self._hash_conflicts = set()
 
-    def alerts(self, own: EtcdMember) -> list[Alert]:
-        """Return a warning if the members have diverged and need an administrator."""
+    def alerts(self, local: EtcdMember) -> list[Alert]:
+        """Return an alert if the etcd members' data has diverged and needs manual repair."""
         names = " and ".join(sorted(self._checkpoint_conflicts | self._hash_conflicts))
-        if self.is_outdated:
+        if self.is_outdated:  # A member that was merely rolled back is replaced automatically.
             return []
         if self.is_isolated:
-            problem = f"The etcd member of {own.host} is stopped: it conflicts with both others."
+            problem = f"The etcd member on {local.host} is stopped: it conflicts with both peers."
         elif names:
-            problem = f"The data of the etcd member of {own.host} conflicts with that of {names}."
+            problem = f"The etcd data on {local.host} conflicts with the data on {names}."
         elif self._stalled_checks >= MAX_STALLED_CHECKS:
             problem = "The etcd members have a leader, but do not accept its log."
         else:
             return []
-        return [Alert(kind=ALERT_KIND, text=f"{_DIVERGED} {problem}")]
+        return [Alert(kind=ALERT_KIND, text=f"{_DIVERGED_MESSAGE} {problem}")]
 
     async def check_saved_state(
-        self, etcd: EtcdClient, own: EtcdMember, peers: Sequence[EtcdMember]
+        self, etcd: EtcdClient, local: EtcdMember, peers: Sequence[EtcdMember]
     ) -> None:
         """Update `is_isolated` and `is_outdated` before the member starts."""
         async with self._lock:
-            await self._compare_checkpoints(etcd, own, peers, await self._load())
+            await self._compare_checkpoints(etcd, local, peers, await self._load_state())
 
     async def check(
-        self, etcd: EtcdClient, own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
+        self, etcd: EtcdClient, local: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
     ) -> None:
-        """Run all checks once, and write the next checkpoint."""
+        """Check the etcd members for diverged data and for stalled replication.
+
+        If they agree, this also advances our checkpoint, the marker key that later checks compare.
+        """
         async with self._lock:
             prefix = self.get_prefix()
-            state = await _read_state(etcd, own, prefix) if prefix else None
+            state = await _read_state(etcd, local, prefix) if prefix else None
             peer_states = await self._compare_checkpoints(
-                etcd, own, peers, state or await self._load()
+                etcd, local, peers, state or await self._load_state()
             )
             # A new checkpoint could hide a conflict, by replacing the one that a peer is missing.
             if state and state.is_linearizable and peer_states and not self._checkpoint_conflicts:
-                state = await _write_checkpoint(etcd, own, state)
-            is_saved = state is not None and await self._save(state)
-        has_quorum = any(s and s.is_linearizable for s in (state, *peer_states.values()))
+                state = await _write_checkpoint(etcd, local, state)
+            is_saved = state is not None and await self._save_state(state)
+        has_quorum = any(read and read.is_linearizable for read in (state, *peer_states.values()))
         if has_quorum:
             self._stalled_checks = 0
         # Once reported, a stall lasts until there is a quorum, even if a request times out.
         elif self._stalled_checks < MAX_STALLED_CHECKS:
             # A hung disk stalls etcd too, so a check only counts if this disk has just worked.
-            positions = await _read_positions(etcd, [own, *peers]) if is_saved else {}
-            self._count_stall(own, positions)
-        await self._compare_hashes(own, peers, tls)
+            positions = await _read_positions(etcd, [local, *peers]) if is_saved else {}
+            self._count_stall(local, positions)
+        await self._compare_hashes(local, peers, tls)
 
-    def _count_stall(self, own: EtcdMember, positions: dict[str, RaftPosition]) -> None:
-        """Count the consecutive checks in which this follower and the other one made no progress.
+    def _count_stall(self, local: EtcdMember, positions: dict[str, RaftPosition]) -> None:
+        """Detect stalled Raft replication by counting checks in which neither follower advanced.
 
         A single follower can stall for harmless reasons, such as a slow snapshot transfer.
         """
-        both_follow = own.name in positions and len(positions) > 1
-        if both_follow and positions == self._positions:
+        has_both_followers = local.name in positions and len(positions) > 1
+        if has_both_followers and positions == self._positions:
             self._stalled_checks += 1
         else:
             self._stalled_checks = 0
@@ -157,26 +163,30 @@ class DivergenceMonitor:
     async def _compare_checkpoints(
         self,
         etcd: EtcdClient,
-        own: EtcdMember,
+        local: EtcdMember,
         peers: Sequence[EtcdMember],
         state: MemberState | None,
     ) -> Mapping[EtcdMember, MemberState]:
-        """Record which peers conflict with ``state``. Return the states of those that respond."""
+        """Record which peers have diverged from the local ``state``, and return their states.
+
+        If all of them have, the local etcd member is marked as isolated, which stops it.
+        """
         if state is None:
             self.is_isolated = False
             self.is_outdated = False
             self._checkpoint_conflicts = set()
             return {}
         states = await _read_states(etcd, peers, state.prefix)
-        # A conflict is read again, so that one stale response cannot stop a member.
+        # Confirm a conflict with a second read, so that one stale response cannot stop a member.
         if any(have_diverged(state, peer_state) for peer_state in states.values()):
             states = await _read_states(etcd, peers, state.prefix)
         conflicts = [peer for peer in states if have_diverged(state, states[peer])]
         self._checkpoint_conflicts = {peer.name for peer in conflicts}
         if len(conflicts) == len(peers):
             self.is_isolated = True
+            # If the peers have newer writes of ours than we do, this machine was rolled back.
             self.is_outdated = all(
-                peer_state.checkpoint_number(own.name) > state.checkpoint_number(own.name)
+                peer_state.checkpoint_number(local.name) > state.checkpoint_number(local.name)
                 for peer_state in states.values()
             )
         # A peer that stops responding or lags proves nothing, so the member stays isolated.
@@ -186,24 +196,28 @@ class DivergenceMonitor:
         return states
 
     async def _compare_hashes(
-        self, own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
+        self, local: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
     ) -> None:
-        """Compare hashes: often after a start or a mismatch, and then less and less frequently."""
+        """Record which peers' etcd data has a different hash than the local member's.
+
+        Hashing reads the whole database, so the interval grows with uptime while the hashes match.
+        """
         now = clock.elapsed_s()
         if now < self._next_hash_at and not self._hash_conflicts:
             return
         self._next_hash_at = now + min(MAX_HASH_INTERVAL_S, (now - self._started_at) / 4)
-        matches = await _match_hashes(own, peers, tls)
-        if not all(matches.values()):  # As with checkpoints, one response is not enough.
-            matches = await _match_hashes(own, peers, tls)
-        # A mismatch is remembered, because the next compaction makes the hashes incomparable.
+        matches = await _match_hashes(local, peers, tls)
+        if not all(matches.values()):  # Confirm a mismatch with a second read.
+            matches = await _match_hashes(local, peers, tls)
+        # Compaction can make the hashes incomparable. Such a peer keeps its previous result.
         self._hash_conflicts = {
             peer.name
             for peer in peers
             if not matches.get(peer, peer.name not in self._hash_conflicts)
         }
 
-    async def _load(self) -> MemberState | None:
+    async def _load_state(self) -> MemberState | None:
+        """Load the local etcd member's last saved state, or None if it is missing or invalid."""
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError):
             saved = await asyncio.to_thread(read_json, self._path)
             if saved["version"] == VERSION:
@@ -218,8 +232,11 @@ class DivergenceMonitor:
                 )
         return None
 
-    async def _save(self, state: MemberState) -> bool:
-        """Flush the state to disk, and return whether that worked. An older file is still valid."""
+    async def _save_state(self, state: MemberState) -> bool:
+        """Save the local etcd member's state, so that it can be compared while the member is down.
+
+        Returns False on failure, in which case the previous file remains valid.
+        """
         content = {
             "version": VERSION,
             "prefix": state.prefix,
@@ -241,24 +258,28 @@ async def _read_states(
 
 
 async def _read_state(etcd: EtcdClient, member: EtcdMember, prefix: str) -> MemberState | None:
-    """Read a member's checkpoints, linearizably if it has a quorum. None if it does not respond."""
+    """Read one etcd member's checkpoint keys for comparison, or None if it does not respond.
+
+    Prefers a linearizable read, and falls back to a serializable one if there is no quorum.
+    """
     etcd = etcd.with_prefix(prefix)
     keys = etcd.key_range(CHECKPOINTS)
-    # `EtcdClient.ask` would add a header that makes a member without a leader refuse the request.
-    local_read = {**keys, "serializable": True}
-    request = MemberRequest(member.url(), "kv/range", local_read, {}, REQUEST_TIMEOUT_S)
+    # Bypass `call_member`, whose requests are rejected by a member without a leader.
+    body = {**keys, "serializable": True}
+    request = MemberRequest(member.url(), "kv/range", body, {}, REQUEST_TIMEOUT_S)
     with suppress(EtcdError, LookupError, ValueError):
-        local = await etcd.gateway.post(request)
-        confirmed = await etcd.call_member(member.url(), "kv/range", keys, REQUEST_TIMEOUT_S)
-        if isinstance(confirmed, EtcdError):
-            return _parse_state(etcd, prefix, local, is_linearizable=False)
-        return _parse_state(etcd, prefix, confirmed, is_linearizable=True)
+        serializable = await etcd.gateway.post(request)
+        linearizable = await etcd.call_member(member.url(), "kv/range", keys, REQUEST_TIMEOUT_S)
+        if isinstance(linearizable, EtcdError):
+            return _parse_state(etcd, prefix, serializable, is_linearizable=False)
+        return _parse_state(etcd, prefix, linearizable, is_linearizable=True)
     return None
 
 
 def _parse_state(
     etcd: EtcdClient, prefix: str, response: Json, *, is_linearizable: bool
 ) -> MemberState:
+    """Extract each server's checkpoint and the current revision from an etcd response."""
     checkpoints = {
         key.removeprefix(CHECKPOINTS): Checkpoint(int(entry.value), entry.mod_revision)
         for key, entry in etcd.parse_entries(response).items()
@@ -271,19 +292,22 @@ def _parse_state(
     )
 
 
-async def _write_checkpoint(etcd: EtcdClient, own: EtcdMember, state: MemberState) -> MemberState:
-    """Advance this server's checkpoint through its own member, and return the resulting state."""
+async def _write_checkpoint(etcd: EtcdClient, local: EtcdMember, state: MemberState) -> MemberState:
+    """Increase this server's checkpoint in etcd. Return the new state, or ``state`` on failure.
+
+    The checkpoint is a marker key that the members compare to detect diverged data.
+    """
     etcd = etcd.with_prefix(state.prefix)
-    key = CHECKPOINTS + own.name
-    previous = state.checkpoint_number(own.name)
-    # Unlike a counter, the time keeps increasing after a revert or a rebuild.
+    key = CHECKPOINTS + local.name
+    previous = state.checkpoint_number(local.name)
+    # Unlike a plain counter, a timestamp keeps increasing after a rollback or rebuild.
     number = max(previous + 1, int(clock.wall_s()))
     transaction = {
-        # The condition makes a delayed request harmless, and keeps a diverged member different.
+        # Compare-and-swap, so that the write has no effect if delayed or on a diverged member.
         "compare": [etcd.compare_value(key, b"%d" % previous if previous else None)],
         "success": [etcd.put_op(key, b"%d" % number), etcd.get_op(CHECKPOINTS)],
     }
-    response = await etcd.call_member(own.url(), "kv/txn", transaction, REQUEST_TIMEOUT_S)
+    response = await etcd.call_member(local.url(), "kv/txn", transaction, REQUEST_TIMEOUT_S)
     if isinstance(response, EtcdError) or not response.get("succeeded"):
         return state
     return _parse_state(etcd, state.prefix, response, is_linearizable=True)
@@ -292,7 +316,7 @@ async def _write_checkpoint(etcd: EtcdClient, own: EtcdMember, state: MemberStat
 async def _read_positions(
     etcd: EtcdClient, members: Sequence[EtcdMember]
 ) -> dict[str, RaftPosition]:
-    """Return the Raft position of each member that follows a leader, by name."""
+    """Return each reachable follower's Raft position by name, to detect stalled replication."""
     positions = {}
     for member in members:
         status = await etcd.call_member(member.url(), "maintenance/status", {}, REQUEST_TIMEOUT_S)
@@ -306,20 +330,23 @@ async def _read_positions(
 
 
 async def _match_hashes(
-    own: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
+    local: EtcdMember, peers: Sequence[EtcdMember], tls: ssl.SSLContext
 ) -> dict[EtcdMember, bool]:
-    """Return whether each comparable peer has the same data at this member's revision.
+    """Return whether each peer's data hash matches the local etcd member's at the same revision.
 
-    A peer that is behind cannot be compared here, but its own server does the comparison.
+    Peers that were compacted at a different revision cannot be compared and are omitted. So are
+    lagging peers, whose own servers make the comparison.
     """
-    own_hash = await _read_hash(own, 0, tls)
-    if own_hash is None:
+    local_hash = await _read_hash(local, 0, tls)  # Revision 0 means the latest.
+    if local_hash is None:
         return {}
-    hashes = await asyncio.gather(*(_read_hash(p, own_hash.current_revision, tls) for p in peers))
+    hashes = await asyncio.gather(
+        *(_read_hash(peer, local_hash.current_revision, tls) for peer in peers)
+    )
     return {
-        peer: peer_hash.value == own_hash.value
+        peer: peer_hash.value == local_hash.value
         for peer, peer_hash in zip(peers, hashes, strict=True)
-        if peer_hash and peer_hash.compact_revision == own_hash.compact_revision
+        if peer_hash and peer_hash.compact_revision == local_hash.compact_revision
     }
 
 
