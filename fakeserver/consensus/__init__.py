@@ -1,5 +1,13 @@
-"""Master election and replication, without I/O.
+"""Master election and replication for the fake triad: a Raft-like protocol without I/O.
 
-Belongs here: elections, votes, replication, failure detection, what must be on disk before an
-answer. Does not: seats and queues (`licensing`), timers and sockets (`runtime`).
+The master is Raft's leader. Two of the three nodes are a majority, so an operation is committed
+once the master and one follower have stored it. The rules (E1 to E9) are defined in
+docs/project/fake-triad-internals.md.
+
+Module map:
+
+    state machine  replica (the entry point), states, durable_state
+    elections      voting_rules, vote_exchange, handover
+    replication    replication (recent operations), table_transfer (snapshots)
+    peers          failure_detector, link_log
 """

@@ -1,7 +1,6 @@
-"""What a node has promised and stored: its ballot, its vote limits, the seat table (E1, E2, E7).
+"""A node's persistent consensus state: its term, vote and seat table (E1, E2, E7).
 
-Every change that must survive a crash is added to the effects here, before any message that relies
-on it.
+Each change queues a disk write, which is executed before any message that depends on it is sent.
 """
 
 from __future__ import annotations
@@ -24,50 +23,53 @@ from palserver.model.seats import (
 from palserver.model.timing import LONG_AGO, NEVER
 
 BARRIER_OP = 1
-"""The first operation of each term. It writes no record (E3)."""
+"""The first operation of each term, which is a no-op as in Raft (E3)."""
 
 COMPACTION_THRESHOLD = 20_000
-"""The log is compacted when it exceeds twice the table by this many records (about 5 MB)."""
+"""Compact the log when it exceeds twice the table's size by this many records (about 5 MB)."""
 
 
 class DurableState:
-    """The stored state of a node.
+    """Updates a node's persistent state in memory, and queues the matching disk writes.
 
     Attributes:
-        voter: What limits this node's votes.
-        table: The seat table. Another node's table replaces it as a whole.
-        lineage: The last operation of each term in the table.
-        out: The effects of the current event, in order.
+        ballot: The cluster ID, current term, vote and restart counter (``incarnation``).
+        voter: The conditions that restrict when this node may vote.
+        lineage: The last operation of each term in ``table``.
+        effects: The I/O queued while handling the current event, in order.
     """
 
     def __init__(
         self, config: FakeNodeConfig, disk: events.DiskImage, *, failover_s: float, now: float
     ) -> None:
+        """Restore the ballot (term and vote) and the seat table from disk at startup."""
         self.voter = voting_rules.initial_voter_state(
             disk, failover_s=failover_s, ttl_s=config.ttl_s, now=now
         )
-        fresh = events.SaveBallot(cluster=config.cluster, term=0, voted_for=None, incarnation=0)
-        old = disk.ballot or fresh
+        initial_ballot = events.SaveBallot(
+            cluster=config.cluster, term=0, voted_for=None, incarnation=0
+        )
+        stored_ballot = disk.ballot or initial_ballot
         self.ballot = replace(
-            old,
-            incarnation=old.incarnation + 1,
+            stored_ballot,
+            incarnation=stored_ballot.incarnation + 1,  # Counts restarts.
             may_lack_records=self.voter.may_have_lost_records or self.voter.started_empty,
         )
         self.features = config.features
         self.table = SeatTable(config.features, disk.records, now=now)
-        self.lineage = disk.lineage
-        # The ballot first: after a crash between the two, the continued log looks whole, and only
-        # the ballot shows that records may be missing.
+        self.lineage = disk.lineage  # The last operation of each term in the log.
+        # Queue the ballot write first. Opening the log truncates a torn tail, so after another
+        # crash only the ballot would show that records may be missing.
         self.effects: list[events.Effect] = [self.ballot, events.OpenLog(is_new=disk.is_reset)]
         self._role = config.role
         self._log_record_count = disk.logged
-        self._min_trusted_term = self._first_complete_term(old.term)
+        self._min_trusted_term = self._first_complete_term(stored_ballot.term)
 
     def _first_complete_term(self, stored_term: int) -> float:
-        """The first term in which a master's message proves that no record is missing here (E2).
+        """Return the first term whose master can confirm that the local log is complete (E2).
 
-        An older message may have been sent before this node lost what it had acknowledged. A node
-        without a ballot does not even know the terms in which it did so.
+        A message from an earlier term may have been sent before this node lost acknowledged
+        records. A node with an empty disk does not know which terms are affected.
         """
         if self.voter.started_empty:
             return NEVER
@@ -75,7 +77,7 @@ class DurableState:
 
     @property
     def last_applied(self) -> RecordVersion:
-        """The last operation of a master up to which the table has no gap."""
+        """The last operation in the table. All earlier operations are present too."""
         return last_version(self.lineage)
 
     def has_history(self, candidate: Role) -> bool:
@@ -83,46 +85,45 @@ class DurableState:
         return voting_rules.has_history(self.ballot, self.last_applied.term, candidate)
 
     def message_header(self) -> dict[str, Any]:
-        """The members that every message of this node has, without its kind."""
+        """Return the fields that all outgoing peer messages have in common."""
         ballot = self.ballot
         return {"sender": self._role, "cluster": ballot.cluster, "term": ballot.term}
 
-    # --- the ballot -------------------------------------------------------------------------------
+    # --- term and vote ----------------------------------------------------------------------------
 
     def adopt_cluster_id(self, cluster: str) -> None:
-        """On a fresh node, adopt the cluster id of a peer. The first vote saves it."""
+        """Adopt a peer's cluster ID if this node is new. It is persisted with the first vote."""
         if self.ballot.term == 0:
             self.ballot = replace(self.ballot, cluster=cluster)
 
     def save_vote(self, term: int, role: Role) -> None:
-        """Cast the only vote of a term. It is on disk before any message relies on it (E1)."""
+        """Persist this node's only vote of ``term``, before any message depends on it (E1)."""
         if (self.ballot.term, self.ballot.voted_for) != (term, role):
             self.ballot = replace(self.ballot, term=term, voted_for=role)
             self.effects.append(self.ballot)
 
     def grant_vote(self, term: int, role: Role) -> None:
-        """Vote for a candidate that asked. All messages of its term are newer than this start."""
+        """Vote for a candidate, and trust its term, which must have begun after this startup."""
         self.save_vote(term, role)
         self._min_trusted_term = min(self._min_trusted_term, term)
 
-    # --- the table --------------------------------------------------------------------------------
+    # --- seat table -------------------------------------------------------------------------------
 
     def can_append(self, term: int, base_op: int, lineage: Lineage) -> bool:
-        """Whether what the master of ``term`` wrote after ``base_op`` leaves no gap here (E2).
+        """Whether the master's operations after ``base_op`` continue the local log without a gap.
 
-        Args:
-            term: The master's term.
-            base_op: An operation of that term; 0 is the table with which it began.
-            lineage: The lineage of the master's table, if ``base_op`` is 0.
+        This is Raft's log consistency check. ``base_op`` is 0 at the start of a term. The local log
+        must then end where the master's previous term did, according to ``lineage``, which lists
+        the master's last operation of each term.
         """
         if term < self._min_trusted_term:
-            return False
+            return False  # The message may predate a local data loss.
         if self.last_applied.term == term:
             return self.last_applied.op >= base_op
         return base_op == 0 and self.last_applied == last_version(lineage[:-1])
 
     def append(self, records: tuple[Record, ...], now: float, *, up_to: RecordVersion) -> None:
-        """Add the records of operations that follow without a gap."""
+        """Apply consecutive records to the table and log them, compacting an oversized log."""
         self.lineage = extend_lineage(self.lineage, up_to)
         self.table.apply(records, now)
         self._log_record_count += len(records)
@@ -132,38 +133,39 @@ class DurableState:
             and self._log_record_count > 2 * len(self.table) + COMPACTION_THRESHOLD
         ):
             self._log_record_count = len(self.table)
-            whole = events.CompactLog(records=self.table.records(), lineage=self.lineage)
-            self.effects.append(whole)
+            compaction = events.CompactLog(records=self.table.records(), lineage=self.lineage)
+            self.effects.append(compaction)
 
     def append_chunk(self, records: tuple[Record, ...], *, since: RecordVersion | None) -> None:
-        """Store a piece of another node's table without changing the local one."""
+        """Log a chunk of a peer's snapshot without changing the active table."""
         self._log_record_count += len(records)
         self.effects.append(events.AppendPiece(records=records, since=since))
 
     def install_table(self, table: SeatTable, lineage: Lineage) -> None:
-        """Continue with another node's table, whose pieces are stored."""
-        self.table, self.lineage = table, lineage
+        """Switch to a table fetched from a peer, once all of its chunks are logged."""
+        self.table = table
+        self.lineage = lineage
         self.effects.append(events.AdoptPieces(lineage=lineage))
 
     def mark_complete(self) -> None:
-        """Note that a live master's messages have filled every gap (E2)."""
+        """Record that the table is in sync with a live master, so no records are missing (E2)."""
         self._min_trusted_term = LONG_AGO
         if self.voter.may_have_lost_records or self.voter.started_empty:
             self.voter = self.voter.after_sync()
-        # After the table: a crash between the two must leave a node that knows what it lacks.
+        # Clear the flag after the records are written, so that a crash in between leaves it set.
         if self.ballot.may_lack_records:
             self.ballot = replace(self.ballot, may_lack_records=False)
             self.effects.append(self.ballot)
 
     def begin_term(self, term: int, now: float) -> None:
-        """Lead a term with the table as it is (E3). Grant numbers continue above earlier ones."""
+        """Start a term as master: advance the fencing token, and log the initial no-op (E3)."""
         self.voter = self.voter.after_election()
         self.table.advance_fencing_token(first_fencing_token(term))
         self.append((), now, up_to=RecordVersion(term, BARRIER_OP))
         self.mark_complete()
 
     def clear(self, now: float) -> None:
-        """Drop all leases and dead ids, as FLEXnet's servers do (G5, E9)."""
+        """Discard all leases and tombstones, as a new FLEXnet master does (G5, E9)."""
         seq = self.table.seq
         self.append_chunk((), since=INITIAL_VERSION)
         self.install_table(SeatTable(self.features, now=now), ())

@@ -1,4 +1,4 @@
-"""Which nodes are alive, and which master is known: quorum, rivals, hints (T1, T8, T9)."""
+"""Timeout-based tracking of live peers, the quorum and the current master (T1, T8, T9)."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ RECENT_INTERVALS = 2.2
 
 @fast_dataclass
 class PeerStatus:
-    """Another node.
+    """The last known status of a peer.
 
     Attributes:
-        heard_at: When its last message of any kind came.
-        answered_at: When it last replied: both directions of the link work.
-        term: None while unknown.
-        hears: The nodes that recently answered it.
-        configuration: Its digests; empty while unknown.
+        last_seen_at: When its last message of any kind arrived.
+        last_response_at: When it last responded, which shows that both directions work.
+        term: Its term, or None if unknown.
+        reachable_peers: The nodes that recently responded to it.
+        configuration: Its configuration digests, or empty if unknown.
     """
 
     last_seen_at: float = LONG_AGO
@@ -36,7 +36,7 @@ class PeerStatus:
 
 @fast_dataclass
 class KnownMaster:
-    """A serving master, last heard of at ``at``; ``direct``: from itself, not from a third node."""
+    """A serving master, as reported by the master itself (``is_direct``) or by the third node."""
 
     master: Role
     term: int
@@ -46,11 +46,7 @@ class KnownMaster:
 
 @fast_dataclass
 class FailureDetector:
-    """What a node knows of the others. Every update returns a new value.
-
-    Times are readings of the node's own clock, in seconds. ``heard_at`` is when any peer was last
-    heard.
-    """
+    """A node's immutable view of its peers. Times are in seconds on the local clock."""
 
     role: Role
     heartbeat_s: float
@@ -63,19 +59,19 @@ class FailureDetector:
     # --- updates ----------------------------------------------------------------------------------
 
     def with_message(self, message: Message, now: float, *, is_response: bool) -> FailureDetector:
-        """Note a message of a peer."""
-        known = self.peers[message.sender]
-        reported = message if isinstance(message, Heartbeat) else known
+        """Return a copy that records the sender of ``message`` as alive at ``now``."""
+        previous = self.peers[message.sender]
+        reported = message if isinstance(message, Heartbeat) else previous
         peer = PeerStatus(
             last_seen_at=now,
-            last_response_at=now if is_response else known.last_response_at,
+            last_response_at=now if is_response else previous.last_response_at,
             term=message.term,
             reachable_peers=message.hears
             if isinstance(message, Heartbeat)
-            else known.reachable_peers,
+            else previous.reachable_peers,
             configuration=reported.configuration,
         )
-        # Runs at every message; `replace` takes three times as long.
+        # This runs for every message, and `replace` would take three times as long.
         return FailureDetector(
             role=self.role,
             heartbeat_s=self.heartbeat_s,
@@ -87,24 +83,31 @@ class FailureDetector:
         )
 
     def with_reported_master(self, message: Heartbeat, now: float) -> FailureDetector:
-        """Note which serving master a heartbeat names, or that the known master stopped serving."""
+        """Return a copy updated with the master that a peer's heartbeat reports.
+
+        An unexpired entry is kept if it has a higher term, or if it has the same term and came
+        directly from the master while the new report did not.
+        """
         known = self.last_master
         if message.master is not None and message.master is not self.role:
-            direct = message.master is message.sender
+            is_direct = message.master is message.sender
             if (
                 known is None
-                or (message.master_term, direct) >= (known.term, known.is_direct)
-                or not self._is_current(known, now)
+                or (message.master_term, is_direct) >= (known.term, known.is_direct)
+                or not self._is_unexpired(known, now)
             ):
-                master, term = message.master, message.master_term
-                seen = KnownMaster(master=master, term=term, last_seen_at=now, is_direct=direct)
-                return replace(self, last_master=seen)
+                master = message.master
+                term = message.master_term
+                reported = KnownMaster(
+                    master=master, term=term, last_seen_at=now, is_direct=is_direct
+                )
+                return replace(self, last_master=reported)
         elif known is not None and message.sender is known.master and message.term >= known.term:
-            return replace(self, last_master=None)
+            return replace(self, last_master=None)  # The master has stopped serving.
         return self
 
     def without_master_before(self, term: int) -> FailureDetector:
-        """Forget a master of an older term, so that no client is sent to it."""
+        """Return a copy without any master older than ``term``, so clients are not sent to it."""
         if self.last_master is None or self.last_master.term >= term:
             return self
         return replace(self, last_master=None)
@@ -112,55 +115,59 @@ class FailureDetector:
     # --- masters ----------------------------------------------------------------------------------
 
     def known_master(self, now: float) -> KnownMaster | None:
-        """The serving master that was heard of within E."""
+        """Return the serving master, if one was reported within the failover time."""
         known = self.last_master
-        return known if known is not None and self._is_current(known, now) else None
+        return known if known is not None and self._is_unexpired(known, now) else None
 
     def master_to_report(self, now: float) -> KnownMaster | None:
-        """The master to name in heartbeats.
+        """Return the master to report in heartbeats, if any.
 
-        Only one that this node recently heard itself, so that stale reports do not circulate.
+        It must have been seen directly and recently, so that stale reports do not circulate.
         """
         known = self.last_master
-        if known is None or not known.is_direct or now >= known.last_seen_at + self._recent_s:
+        if (
+            known is None
+            or not known.is_direct
+            or now >= known.last_seen_at + self._recent_window_s
+        ):
             return None
         return known
 
-    def _is_current(self, known: KnownMaster, now: float) -> bool:
+    def _is_unexpired(self, known: KnownMaster, now: float) -> bool:
         return now < known.last_seen_at + self.failover_s
 
     # --- peers ------------------------------------------------------------------------------------
 
     def has_quorum(self, now: float) -> bool:
-        """Whether another node was heard within E."""
+        """Whether any peer was seen within the failover time."""
         return now < self.last_message_at + self.failover_s
 
     def live_peers(self, now: float) -> tuple[Role, ...]:
-        """The nodes that were heard within E (T10)."""
+        """Return the peers that were seen within the failover time (T10)."""
         return tuple(
             [role for role, peer in self.peers.items() if now < peer.last_seen_at + self.failover_s]
         )
 
     def was_ever_seen(self, role: Role) -> bool:
-        """Whether this node was ever heard."""
+        """Whether any message has arrived from this peer."""
         return self.peers[role].last_seen_at != LONG_AGO
 
     def was_recently_seen(self, role: Role, now: float) -> bool:
-        """Whether this node was heard in the last two intervals."""
-        return now < self.peers[role].last_seen_at + self._recent_s
+        """Whether this peer was seen in the last two heartbeat intervals."""
+        return now < self.peers[role].last_seen_at + self._recent_window_s
 
     def responsive_peers(self, now: float) -> tuple[Role, ...]:
-        """The nodes that recently replied."""
+        """Return the peers that responded in the last two heartbeat intervals."""
         return tuple(
             [
                 role
                 for role, peer in self.peers.items()
-                if now < peer.last_response_at + self._recent_s
+                if now < peer.last_response_at + self._recent_window_s
             ]
         )
 
     def is_primary_alive(self, now: float) -> bool:
-        """Whether this node or the other one recently heard the primary (T8)."""
+        """Whether the primary was seen recently, by this node or by the third one (T8)."""
         return any(
             self.was_recently_seen(role, now)
             and (role is Role.PRIMARY or Role.PRIMARY in peer.reachable_peers)
@@ -168,11 +175,11 @@ class FailureDetector:
         )
 
     def is_new_cluster(self) -> bool:
-        """Whether both others are known and still in term 0 (E2)."""
+        """Whether both peers are known to be in term 0, before the first election (E2)."""
         return all(peer.term == 0 for peer in self.peers.values())
 
     def next_timeout_at(self, now: float) -> float:
-        """When silence next changes this value: a peer counts as lost, or the master as unknown."""
+        """Return when the next peer or the known master times out, unless a message arrives."""
         next_at = NEVER
         for peer in self.peers.values():
             if now < peer.last_seen_at + self.failover_s < next_at:
@@ -181,15 +188,15 @@ class FailureDetector:
         return next_at if master is None else min(next_at, master.last_seen_at + self.failover_s)
 
     @property
-    def _recent_s(self) -> float:
+    def _recent_window_s(self) -> float:
         return RECENT_INTERVALS * self.heartbeat_s
 
 
 def create_failure_detector(role: Role, heartbeat_s: float, failover_s: float) -> FailureDetector:
-    """A detector that has received no message yet."""
+    """Create a detector that has not seen any peer yet."""
     return FailureDetector(
         role=role,
         heartbeat_s=heartbeat_s,
         failover_s=failover_s,
-        peers={other: PeerStatus() for other in PEER_ROLES[role]},
+        peers={peer: PeerStatus() for peer in PEER_ROLES[role]},
     )

@@ -1,8 +1,8 @@
-"""Decide when a master hands over to the other candidate, and carry out the handover (T5, E6).
+"""Planned handover of the master role, like Raft's leadership transfer (T5, E6).
 
-The master drains: it finishes what it took on and waits until the successor has its whole table.
-Then it stops serving, votes for the successor in a new term, and sends a `HandoverRequest` until that is
-answered.
+The master first drains: it finishes its pending requests and waits for the successor to catch up.
+It then stops serving, votes for the successor in a new term, and resends a `HandoverRequest` until
+it gets a response.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from palserver.model.timing import LONG_AGO, NEVER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingHandover:
-    """A transfer that is not answered yet: sent again at ``send_at``, given up at ``until``."""
+    """A handover request that is resent at ``send_at`` and abandoned at ``deadline``."""
 
     to: Role
     message: HandoverRequest
@@ -33,11 +33,11 @@ class PendingHandover:
 
 
 class HandoverCoordinator:
-    """The handovers of one node. ``now`` is its clock, in seconds.
+    """Decides when to hand over, and performs the handover. Times use the node's clock.
 
     Attributes:
-        pending: The transfer that is not answered yet.
-        drain_until: When draining is given up.
+        pending: The handover request that is awaiting a response.
+        drain_deadline: When to abort the handover if draining has not finished.
     """
 
     def __init__(self, config: FakeNodeConfig, durable: DurableState, *, failover_s: float) -> None:
@@ -45,9 +45,9 @@ class HandoverCoordinator:
         self._durable = durable
         self._failover_s = failover_s
         self._successor = Role.SECONDARY if config.role is Role.PRIMARY else Role.PRIMARY
-        self._prefers_primary = config.role is Role.SECONDARY and config.primary_is_master
+        self._failback_enabled = config.role is Role.SECONDARY and config.primary_is_master
         self.pending: PendingHandover | None = None
-        self._retry_at = LONG_AGO
+        self._next_failback_at = LONG_AGO
         self.drain_deadline = NEVER
 
     # --- draining ---------------------------------------------------------------------------------
@@ -60,13 +60,13 @@ class HandoverCoordinator:
         *,
         is_stopping: bool,
     ) -> bool:
-        """Decide whether this serving master starts to drain, for half of E at most.
+        """Return whether the master should start draining requests, and set a deadline if so.
 
-        It hands over when it is stopped (E6), and to a primary that has returned (T5). The
-        successor must be able to lead at once: it is in step, and both nodes hear each other.
+        It drains to hand over leadership at shutdown, or to fail back to a recovered primary. The
+        successor must be able to take over immediately: in sync, and reachable in both directions.
         """
         is_due = (
-            (is_stopping or (self._prefers_primary and now >= self._retry_at))
+            (is_stopping or (self._failback_enabled and now >= self._next_failback_at))
             and replication.followers[self._successor].acked_op is not None
             and detector.was_recently_seen(self._successor, now)
             and self._config.role in detector.peers[self._successor].reachable_peers
@@ -78,9 +78,10 @@ class HandoverCoordinator:
     def check_drain(
         self, replication: LogReplicator, now: float, *, pending_responses: int
     ) -> Transition | None:
-        """Decide how draining ends; None while it continues.
+        """Return the outcome of draining before a handover, or None to keep waiting.
 
-        The master hands over once every request is answered and the successor has the whole table.
+        The master hands over once it has responded to every request and its successor has
+        acknowledged the last operation. If that times out, it backs off before the next attempt.
         """
         if (
             not pending_responses
@@ -89,24 +90,27 @@ class HandoverCoordinator:
             return Transition.HANDED_OVER
         if now < self.drain_deadline:
             return None
-        self._retry_at = now + self._failover_s
+        self._next_failback_at = now + self._failover_s
         return Transition.HANDOVER_ABORTED
 
     def on_master_update(self, before: KnownMaster | None, after: KnownMaster | None) -> None:
-        """End the back-off when the primary starts to serve: it has shown that it can lead."""
+        """Reset the failback backoff when the primary starts serving, as it is healthy again."""
         if after is None or after.master is not Role.PRIMARY:
             return
         if before is None or (before.master, before.term) != (after.master, after.term):
-            self._retry_at = LONG_AGO
+            self._next_failback_at = LONG_AGO
 
-    # --- the transfer -----------------------------------------------------------------------------
+    # --- transferring leadership ------------------------------------------------------------------
 
-    def transfer_leadership(self, seen_term: int, now: float) -> None:
-        """Vote for the successor in a new term. The caller has stopped serving."""
+    def transfer_leadership(self, highest_seen_term: int, now: float) -> None:
+        """Vote for the successor in a new term, and schedule a request for it to take over.
+
+        The caller must already have stopped serving.
+        """
         durable = self._durable
-        term = max(durable.ballot.term, seen_term) + 1
-        # The vote is on disk before the successor is notified. Should this node crash in between,
-        # it can neither serve nor vote for another node in that term.
+        term = max(durable.ballot.term, highest_seen_term) + 1
+        # Persist the vote before notifying the successor, so that even after a crash this node can
+        # neither serve nor vote for another node in that term.
         durable.save_vote(term, self._successor)
         message = HandoverRequest(
             **durable.message_header() | {"term": term}, lineage=durable.lineage
@@ -114,13 +118,13 @@ class HandoverCoordinator:
         self.pending = PendingHandover(
             to=self._successor, message=message, send_at=now, deadline=now + self._failover_s
         )
-        # Back off, in case the successor fails to lead.
-        self._retry_at = now + 4 * self._failover_s
+        # Back off, in case the successor fails and this node is elected again.
+        self._next_failback_at = now + 4 * self._failover_s
         facts = {"term": term, "to": self._successor.value}
         durable.effects.append(JournalLine(name="handed_over", facts=facts))
 
     def send_if_due(self, now: float) -> None:
-        """Send the pending transfer again, or give it up."""
+        """Resend the pending handover request once per heartbeat, until its deadline."""
         pending = self.pending
         if pending is None:
             return
@@ -131,11 +135,7 @@ class HandoverCoordinator:
             self.pending = replace(pending, send_at=now + self._config.heartbeat_s)
 
     def finish(self, term: int) -> bool:
-        """End the pending transfer if a message shows that its term is reached.
-
-        Returns:
-            Whether there was one to end.
-        """
+        """Clear the pending handover if its term has been reached, and return True if so."""
         if self.pending is None or term < self.pending.message.term:
             return False
         self.pending = None
@@ -143,16 +143,20 @@ class HandoverCoordinator:
 
     # --- the successor's side ---------------------------------------------------------------------
 
-    def can_accept(self, ask: HandoverRequest, now: float) -> bool:
-        """Whether this node, which leads nothing, may lead the term that it is offered."""
+    def can_accept(self, request: HandoverRequest, now: float) -> bool:
+        """Whether this follower can safely take over leadership from the sender.
+
+        It must be eligible, the term must be new, and its log must be up to date. No other master
+        may be alive, and any leases that this node lost in a crash must have expired.
+        """
         durable = self._durable
         blocked_until = max(
-            durable.voter.master_alive_until(self._failover_s, ask.sender),
+            durable.voter.master_alive_until(self._failover_s, request.sender),
             durable.voter.unknown_leases_until(has_history=True),
         )
         return (
             self._config.role in CANDIDATES
-            and ask.term > durable.ballot.term
+            and request.term > durable.ballot.term
             and now >= blocked_until
-            and durable.last_applied >= last_version(ask.lineage)
+            and durable.last_applied >= last_version(request.lineage)
         )

@@ -1,4 +1,4 @@
-"""The lines about other nodes in a master's debug log (T14). No other node has a log (T6)."""
+"""Debug log lines about peer connections (T14), which only the master writes (T6)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from palserver.model.roles import Role
 
 
 class PeerConnectionLogger:
-    """Logs all connections when the node starts serving, then each change.
+    """Logs all peer connections when the node starts serving, and every change after that.
 
-    Also logs the nodes whose license or options files differ from the local ones.
+    Also logs peers whose license or options files differ from the local ones.
     """
 
     def __init__(self, config: FakeNodeConfig) -> None:
@@ -23,52 +23,55 @@ class PeerConnectionLogger:
         self._names = dict(zip(Role, config.triad, strict=True))
         hosts = [name.partition("@")[2] for name in config.triad]
         self._hosts = dict(zip(Role, hosts, strict=True))
-        self._logged: dict[Role, bool | None] = {}
-        self._differing: dict[Role, tuple[str, ...]] = {}
+        self._logged_as_connected: dict[Role, bool | None] = {}
+        self._logged_differences: dict[Role, tuple[str, ...]] = {}
 
     def on_serving(self, detector: FailureDetector, now: float) -> list[DebugLine]:
-        """Log all connections, without those to a node that was never heard."""
-        self._logged = {
-            other: None if detector.was_ever_seen(other) else False
-            for other in PEER_ROLES[self._role]
+        """Return a new master's first log lines. Peers that were never seen are omitted."""
+        self._logged_as_connected = {
+            role: None if detector.was_ever_seen(role) else False for role in PEER_ROLES[self._role]
         }
-        self._differing = {}
+        self._logged_differences = {}
         line = DebugLine(text=f"CONNECTED, master is {self._hosts[self._role]}")
         return [*self.update(detector.live_peers(now)), line]
 
     def compare_configs(
         self, detector: FailureDetector, configuration: str
     ) -> list[DebugLine | JournalLine]:
-        """Log each node whose files differ from those here, and when they no longer do."""
+        """Return log lines for peers whose configuration started or stopped differing from ours.
+
+        ``configuration`` holds the digests of the local files. Each change is logged only once.
+        """
         lines: list[DebugLine | JournalLine] = []
-        for other, peer in detector.peers.items():
+        for role, peer in detector.peers.items():
             parts = differing_parts(configuration, peer.configuration)
-            if peer.configuration and parts != self._differing.get(other, ()):
-                self._differing[other] = parts
-                names = " and ".join([CONFIG_PARTS[part] for part in parts])
-                text = f"has {names} than" if parts else "now has the same files as"
-                here, there = self._names[self._role], self._names[other]
-                lines.append(DebugLine(text=f"{there} {text} {here}"))
-                facts = {"node": other.value, "differing": ",".join(parts)}
+            if peer.configuration and parts != self._logged_differences.get(role, ()):
+                self._logged_differences[role] = parts
+                differences = " and ".join([CONFIG_PARTS[part] for part in parts])
+                comparison = f"has {differences} than" if parts else "now has the same files as"
+                local_name = self._names[self._role]
+                peer_name = self._names[role]
+                lines.append(DebugLine(text=f"{peer_name} {comparison} {local_name}"))
+                facts = {"node": role.value, "differing": ",".join(parts)}
                 lines.append(JournalLine(name="compared", facts=facts))
         return lines
 
-    def update(self, alive: Iterable[Role]) -> list[DebugLine]:
-        """Log the connections that changed, given the nodes that are alive."""
+    def update(self, live_peers: Iterable[Role]) -> list[DebugLine]:
+        """Return a log line for each peer that connected or disconnected since the last call."""
         changed = {
-            other: other in alive
-            for other in PEER_ROLES[self._role]
-            if (other in alive) is not self._logged[other]
+            role: role in live_peers
+            for role in PEER_ROLES[self._role]
+            if (role in live_peers) is not self._logged_as_connected[role]
         }
-        self._logged |= changed
+        self._logged_as_connected |= changed
         return [
-            DebugLine(text=f"{'Connected' if is_up else 'Lost connection'} to {self._hosts[other]}")
-            for other, is_up in changed.items()
+            DebugLine(text=f"{'Connected' if is_up else 'Lost connection'} to {self._hosts[role]}")
+            for role, is_up in changed.items()
         ]
 
     def on_quorum_lost(self, detector: FailureDetector, now: float) -> list[DebugLine]:
-        """Log that the quorum is lost."""
-        heard = [
-            other for other in PEER_ROLES[self._role] if detector.was_recently_seen(other, now)
+        """Return the log lines for a lost quorum."""
+        recent_peers = [
+            role for role in PEER_ROLES[self._role] if detector.was_recently_seen(role, now)
         ]
-        return [*self.update(heard), DebugLine(text="Lost quorum")]
+        return [*self.update(recent_peers), DebugLine(text="Lost quorum")]

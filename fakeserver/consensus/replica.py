@@ -1,7 +1,7 @@
-"""A node among its peers: votes, terms, following, leading (E1 to E6).
+"""The consensus state machine of one node: voting, following and leading (E1 to E6).
 
-`voting_rules` and `handover` make the decisions. This module keeps the order that makes them safe:
-a promise is on disk before any message relies on it. Clients are served elsewhere.
+`voting_rules` and `handover` make the decisions. This module orders their effects so that state is
+persisted before any message that depends on it is sent. Clients are served by `fakeserver.node`.
 """
 
 from __future__ import annotations
@@ -48,31 +48,32 @@ from palserver.model.seats import Record, RecordVersion
 from palserver.model.timing import LONG_AGO, MASTER_LEASE_FRACTION, NEVER, failover_s
 
 RESEND_INTERVALS = 2.0
-"""An append or a request for records that is unanswered for this many heartbeats is resent."""
+"""How many heartbeat intervals to wait before resending an append or chunk request."""
 
 MAX_FETCHES_PER_RUN = 10**6
-"""The range of transfer numbers for one run of a node, so that runs do not share numbers."""
+"""The number of fetch IDs reserved for each run, so that none is reused after a restart."""
 
 MAX_TERM_JUMP = 10**6
-"""How far a term may be above all that this node has seen: an election a second for eleven days."""
+"""The largest accepted increase in term: one election per second for eleven days."""
 
 
 class Replica:
-    """The consensus state of one node.
+    """The consensus state machine of one node.
 
-    ``now`` is the node's clock in seconds. Effects are collected in ``out``.
+    ``now`` is the node's clock in seconds. All I/O is queued in ``effects``.
     """
 
     def __init__(self, config: FakeNodeConfig, disk: DiskImage, now: float) -> None:
+        """Restore the persistent state from ``disk``, and start as a follower."""
         self.role = config.role
         self.state = ReplicaState.FOLLOWING
         self.failover_s = failover_s(config.heartbeat_s, config.heartbeat_interval_s)
         self.durable = DurableState(config, disk, failover_s=self.failover_s, now=now)
         self.detector = create_failure_detector(config.role, config.heartbeat_s, self.failover_s)
-        self.replication: LogReplicator | None = None
+        self.replication: LogReplicator | None = None  # Set only while leading.
         self.is_stopping = False
-        self.halt: Halt | None = None
-        self.effects = self.durable.effects
+        self.halt: Halt | None = None  # Set when the process should exit.
+        self.effects = self.durable.effects  # Queued I/O for the caller to execute.
         self.configuration = digest_configuration(config, config.options)
         self._config = config
         self._election = ElectionManager(
@@ -80,40 +81,43 @@ class Replica:
         )
         self._handover = HandoverCoordinator(config, self.durable, failover_s=self.failover_s)
         self._snapshot_sender = SnapshotSender(self.durable, chunk_size=config.chunk_size)
-        self._fetch: SnapshotFetcher | None = None
+        self._fetch: SnapshotFetcher | None = None  # The snapshot download in progress.
+        # Each restart (incarnation) uses a new range, so fetch IDs are never reused.
         self._fetch_number = self.ballot.incarnation * MAX_FETCHES_PER_RUN
         self._next_heartbeat_at = self._elected_at = self._next_peer_check_at = now
         self._previous_master_seen_at = LONG_AGO
+        # A new master steps down unless it commits its first operation by the barrier deadline.
         self._barrier_deadline = self._next_election_at = NEVER
         self._live_peers: tuple[Role, ...] = ()
-        # The cluster id of each peer whose last request came from another cluster.
+        # Peers whose last request carried a different cluster ID.
         self._foreign_cluster_ids: dict[Role, str] = {}
         self._connection_logger = PeerConnectionLogger(config)
 
-    # --- for the node -----------------------------------------------------------------------------
+    # --- interface for the node -------------------------------------------------------------------
 
     @property
     def ballot(self) -> SaveBallot:
-        """Cluster, term, vote and incarnation, as they are on disk."""
+        """The persisted cluster ID, term, vote and restart counter."""
         return self.durable.ballot
 
     @property
     def lease_until(self) -> float:
-        """Until when this node may answer as master (E5).
+        """When the master lease expires, after which this node must not serve (E5).
 
-        It counts from when the newest acknowledged message was *sent*, and ends before E does.
+        The lease starts when the last acknowledged message was *sent*. It is shorter than the
+        failover time, so it expires before the peers can elect a new master.
         """
         if self.replication is None:
             return LONG_AGO
         return self.replication.lease_start + MASTER_LEASE_FRACTION * self.failover_s
 
     def check_lease(self, now: float) -> None:
-        """Step down if the lease or the barrier's time is over (E5).
+        """Step down if the master lease has expired, or post-election recovery has timed out.
 
-        Must come first in every event: a master that was frozen must notice before it acts.
+        Call this before handling any event, so that a suspended master cannot act on a stale lease.
         """
         if self.state in LEASED_STATES and now >= self.lease_until:
-            # After a longer freeze another node may be master, and only that one writes logs (T6).
+            # Only the master may log, and after a longer pause that may be another node.
             if now < self.lease_until + self._config.heartbeat_s / 2:
                 self.effects += self._connection_logger.on_quorum_lost(self.detector, now)
             self._step_down("no second node has acknowledged a heartbeat for too long", now)
@@ -121,67 +125,68 @@ class Replica:
             self._step_down("no second node took the table of the barrier", now)
 
     def write(self, records: tuple[Record, ...], now: float) -> None:
-        """Write the next operation of this master: table, log, then the followers (E4)."""
+        """Apply and log the master's next operation, and queue it for replication (E4)."""
         if self.replication is None:
-            raise ValueError("only a leading node writes")
+            raise ValueError("only the master can write")
         self.durable.append(records, now, up_to=self.replication.next_version)
         self.replication.add(records)
 
     def is_in_startup_delay(self, now: float) -> bool:
-        """Whether this node may not vote yet (E2)."""
+        """Whether this node must still wait after startup before it may vote (E2)."""
         voter = self.durable.voter
         return now < max(voter.startup_delay_until, voter.unknown_leases_until(has_history=False))
 
     # --- messages ---------------------------------------------------------------------------------
 
-    def handle_request(self, ask: PeerRequest, now: float) -> PeerResponse:
-        """Answer a request of another node."""
-        if self._is_foreign(ask):
-            self._on_foreign_request(ask)
-            return self._build_response(ask, accepted=False)
-        self._foreign_cluster_ids.pop(ask.sender, None)
-        if self._has_implausible_term(ask):
-            return self._build_response(ask, accepted=False)
-        self._record_message(ask, now, is_reply=False)
-        match ask:
+    def handle_request(self, request: PeerRequest, now: float) -> PeerResponse:
+        """Dispatch a peer's request, rejecting it if its cluster ID or term is invalid."""
+        if self._is_foreign(request):
+            self._on_foreign_request(request)
+            return self._build_response(request, accepted=False)
+        self._foreign_cluster_ids.pop(request.sender, None)
+        if self._has_implausible_term(request):
+            return self._build_response(request, accepted=False)
+        self._record_message(request, now, is_response=False)
+        match request:
             case Heartbeat():
-                return self._on_heartbeat(ask, now)
+                return self._on_heartbeat(request, now)
             case AppendRequest():
-                return self._on_append(ask, now)
+                return self._on_append(request, now)
             case VoteRequest():
-                return self._on_vote_request(ask, now)
+                return self._on_vote_request(request, now)
             case TableChunkRequest():
-                return self._on_table_request(ask, now)
+                return self._on_table_request(request, now)
             case HandoverRequest():
-                return self._on_transfer(ask, now)
+                return self._on_handover_request(request, now)
 
-    def handle_response(self, reply: PeerResponse, now: float) -> None:
-        """Handle another node's reply, which may be late or repeated."""
-        if self._is_foreign(reply) or self._has_implausible_term(reply):
+    def handle_response(self, response: PeerResponse, now: float) -> None:
+        """Dispatch a peer's response, ignoring it if it is stale or from another cluster."""
+        if self._is_foreign(response) or self._has_implausible_term(response):
             return
-        self._record_message(reply, now, is_reply=True)
-        match reply:
-            # Each term numbers its operations from 1. A reply of an older one confirms nothing.
-            case HeartbeatResponse() if self.replication and reply.term == self.ballot.term:
-                self.replication.on_heartbeat_response(reply)
-            case AppendResponse() if self.replication and reply.term == self.ballot.term:
-                self.replication.on_append_response(reply)
+        self._record_message(response, now, is_response=True)
+        match response:
+            # Operation numbers restart in each term, so only current acknowledgments count.
+            case HeartbeatResponse() if self.replication and response.term == self.ballot.term:
+                self.replication.on_heartbeat_response(response)
+            case AppendResponse() if self.replication and response.term == self.ballot.term:
+                self.replication.on_append_response(response)
             case VoteResponse() if self.state is ReplicaState.FOLLOWING and not self.is_stopping:
-                votes = self._election.count_vote(reply, now)
+                votes = self._election.count_vote(response, now)
                 if votes:
-                    self._become_master(reply.asked_term, votes, how="vote", now=now)
-            case TableChunkResponse() if self._fetch and reply.term == self.ballot.term:
-                self._on_chunk(self._fetch, reply, now)
+                    self._become_master(response.asked_term, votes, how="vote", now=now)
+            case TableChunkResponse() if self._fetch and response.term == self.ballot.term:
+                self._on_chunk(self._fetch, response, now)
             case HandoverResponse():
-                if self._handover.finish(reply.term) and reply.accepted:
-                    # The successor leads: respect it even before its first heartbeat comes.
-                    self.durable.voter = self.durable.voter.with_master_seen(reply.sender, now)
+                if self._handover.finish(response.term) and response.accepted:
+                    # Treat the successor as master even before its first heartbeat arrives.
+                    self.durable.voter = self.durable.voter.with_master_seen(response.sender, now)
         self._start_serving_if_ready(now)
 
-    def _record_message(self, message: Message, now: float, *, is_reply: bool) -> None:
+    def _record_message(self, message: Message, now: float, *, is_response: bool) -> None:
+        """Record the sender's liveness and term. As in Raft, a higher term deposes a leader."""
         if message.term > 0:
-            self.durable.adopt_cluster_id(message.cluster)
-        self.detector = self.detector.with_message(message, now, is_response=is_reply)
+            self.durable.adopt_cluster_id(message.cluster)  # Only affects a new node.
+        self.detector = self.detector.with_message(message, now, is_response=is_response)
         if message.sender not in self._live_peers:
             self._next_peer_check_at = now
         self._election.highest_seen_term = max(self._election.highest_seen_term, message.term)
@@ -189,159 +194,189 @@ class Replica:
             self._step_down(f"the {message.sender.value} is in term {message.term}", now)
 
     def _is_foreign(self, message: Message) -> bool:
-        """Whether this comes from another cluster, or from a second node with this role."""
+        """Whether the sender belongs to another cluster, or claims this node's role."""
         if message.sender is self.role:
             return True
         return message.cluster != self.ballot.cluster and self.ballot.term > 0 and message.term > 0
 
-    def _on_foreign_request(self, ask: PeerRequest) -> None:
-        """Halt on a message of another cluster's master, if the third node is of that cluster too.
+    def _on_foreign_request(self, request: PeerRequest) -> None:
+        """Halt if both peers belong to another cluster and the sender is its master.
 
-        A single node may have been started with the wrong files.
+        The local state must then be wrong. One such peer is not enough evidence, because that peer
+        may itself have been started with the wrong files.
         """
-        self._foreign_cluster_ids[ask.sender] = ask.cluster
-        leads = isinstance(ask, AppendRequest) or (isinstance(ask, Heartbeat) and ask.leading)
-        is_majority = all(
-            self._foreign_cluster_ids.get(each) == ask.cluster for each in PEER_ROLES[self.role]
+        self._foreign_cluster_ids[request.sender] = request.cluster
+        is_from_master = isinstance(request, AppendRequest) or (
+            isinstance(request, Heartbeat) and request.leading
         )
-        if leads and is_majority and self.state is ReplicaState.FOLLOWING:
+        is_majority = all(
+            self._foreign_cluster_ids.get(peer) == request.cluster for peer in PEER_ROLES[self.role]
+        )
+        if is_from_master and is_majority and self.state is ReplicaState.FOLLOWING:
             self._halt(
-                f"The state here belongs to cluster {self.ballot.cluster!r}; the {ask.sender.value}"
-                f" is master of cluster {ask.cluster!r}, as the third node confirms."
+                f"This node's state belongs to cluster {self.ballot.cluster!r}, but both peers are"
+                f" in cluster {request.cluster!r}, with the {request.sender.value} as master."
             )
 
     def _has_implausible_term(self, message: Message) -> bool:
-        """Whether a message names a term that no election can have reached since the last one.
+        """Whether a message contains a term too high to have been reached by real elections.
 
-        If the highest possible term were stored, no later election could succeed.
+        Such a message is rejected, because storing the maximum term would block all later
+        elections.
         """
-        named = message.term
+        highest_term = message.term
         if isinstance(message, VoteRequest | VoteResponse):
-            named = max(named, message.asked_term)
+            highest_term = max(highest_term, message.asked_term)
         elif isinstance(message, Heartbeat) and message.master is not None:
-            named = max(named, message.master_term)
-        return named > max(self._election.highest_seen_term, self.ballot.term) + MAX_TERM_JUMP
+            highest_term = max(highest_term, message.master_term)
+        return (
+            highest_term > max(self._election.highest_seen_term, self.ballot.term) + MAX_TERM_JUMP
+        )
 
-    def _build_response(self, ask: PeerRequest, *, accepted: bool) -> PeerResponse:
-        """Accept or refuse a request; a vote can only be refused here."""
-        header, op = self.durable.message_header(), self.durable.last_applied.op
-        match ask:
+    def _build_response(self, request: PeerRequest, *, accepted: bool) -> PeerResponse:
+        """Build the response type that matches a peer's request.
+
+        Vote and chunk requests are always rejected here; their handlers build successful responses.
+        """
+        header = self.durable.message_header()
+        op = self.durable.last_applied.op
+        match request:
             case Heartbeat():
-                return HeartbeatResponse(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
+                return HeartbeatResponse(
+                    **header, sent_at=request.sent_at, accepted=accepted, op=op
+                )
             case AppendRequest():
-                return AppendResponse(**header, sent_at=ask.sent_at, accepted=accepted, op=op)
+                return AppendResponse(**header, sent_at=request.sent_at, accepted=accepted, op=op)
             case TableChunkRequest():
-                return self._snapshot_sender.reject(ask)
+                return self._snapshot_sender.reject(request)
             case HandoverRequest():
-                # The offered term is known from now on, even if it was refused.
-                header["term"] = max(self.ballot.term, ask.term)
+                # Echo the offered term even when rejecting, so that the sender stops retrying.
+                header["term"] = max(self.ballot.term, request.term)
                 return HandoverResponse(**header, accepted=accepted)
             case VoteRequest():
                 return self._election.build_response(
-                    ask, VoteDecision(granted=False), has_history=False
+                    request, VoteDecision(granted=False), has_history=False
                 )
 
     # --- following --------------------------------------------------------------------------------
 
-    def _on_heartbeat(self, ask: Heartbeat, now: float) -> PeerResponse:
+    def _on_heartbeat(self, request: Heartbeat, now: float) -> PeerResponse:
+        """Update the known master from a peer's heartbeat, and respond.
+
+        Accepting renews the sender's master lease, so a heartbeat is only accepted if it comes from
+        the current leader and the local log has reached that leader's term.
+        """
         if self.is_stopping and self.state not in LEADER_STATES:
-            return self._build_response(ask, accepted=False)
-        if ask.leading and ask.term >= self.ballot.term:
-            self._follow(ask, now)
-        if ask.master is None or ask.master_term >= self.ballot.term:
+            return self._build_response(request, accepted=False)
+        if request.leading and request.term >= self.ballot.term:
+            self._follow(request, now)
+        if request.master is None or request.master_term >= self.ballot.term:
             before = self.detector.known_master(now)
-            self.detector = self.detector.with_reported_master(ask, now)
+            self.detector = self.detector.with_reported_master(request, now)
             self._handover.on_master_update(before, self.detector.known_master(now))
         if self.state is ReplicaState.SERVING:
             self.effects += self._connection_logger.compare_configs(
                 self.detector, self.configuration
             )
-        is_in_step = ask.term == self.ballot.term == self.durable.last_applied.term
-        return self._build_response(ask, accepted=ask.leading and is_in_step)
+        is_in_sync = request.term == self.ballot.term == self.durable.last_applied.term
+        return self._build_response(request, accepted=request.leading and is_in_sync)
 
-    def _on_append(self, ask: AppendRequest, now: float) -> PeerResponse:
-        if ask.term < self.ballot.term or self.is_stopping:
-            return self._build_response(ask, accepted=False)
-        self._follow(ask, now)
+    def _on_append(self, request: AppendRequest, now: float) -> PeerResponse:
+        """Store the records that the master replicates, like Raft's AppendEntries."""
+        if request.term < self.ballot.term or self.is_stopping:
+            return self._build_response(request, accepted=False)
+        self._follow(request, now)
         durable = self.durable
-        if not durable.can_append(ask.term, ask.base_op, ask.lineage):
-            if ask.lineage and self._fetch is None:
-                self._start_fetch(ask.sender, ask.lineage, now)
-            return self._build_response(ask, accepted=False)
-        # Store what is new; ignore late and repeated messages.
-        has, offered = durable.last_applied, RecordVersion(ask.term, ask.op)
-        if has < offered:
-            new = tuple([record for record in ask.records if record.version > has])
-            durable.append(new, now, up_to=offered)
+        if not durable.can_append(request.term, request.base_op, request.lineage):
+            # Earlier records are missing. Fetch them once the master has sent its log position.
+            if request.lineage and self._fetch is None:
+                self._start_fetch(request.sender, request.lineage, now)
+            return self._build_response(request, accepted=False)
+        # Store only new records, because messages may be delayed or duplicated.
+        local_version = durable.last_applied
+        master_version = RecordVersion(request.term, request.op)
+        if local_version < master_version:
+            new_records = tuple(
+                [record for record in request.records if record.version > local_version]
+            )
+            durable.append(new_records, now, up_to=master_version)
             self._fetch = None
         durable.mark_complete()
-        return self._build_response(ask, accepted=True)
+        return self._build_response(request, accepted=True)
 
-    def _follow(self, ask: Heartbeat | AppendRequest, now: float) -> None:
-        """Follow a live master (E1)."""
-        # Spend the vote of a newer term on its master, so that this node cannot help to elect a
-        # second one in it.
-        if ask.term > self.ballot.term:
-            self.durable.save_vote(ask.term, ask.sender)
+    def _follow(self, request: Heartbeat | AppendRequest, now: float) -> None:
+        """Recognize the sender as master, and abandon any local election or handover."""
+        # Use up the new term's vote on its master, so that this node cannot elect a second one.
+        if request.term > self.ballot.term:
+            self.durable.save_vote(request.term, request.sender)
             self._fetch = None
-        self.durable.voter = self.durable.voter.with_master_seen(ask.sender, now)
-        self.detector = self.detector.without_master_before(ask.term)
+        self.durable.voter = self.durable.voter.with_master_seen(request.sender, now)
+        self.detector = self.detector.without_master_before(request.term)
         self._election.withdraw()
-        self._handover.finish(ask.term)
+        self._handover.finish(request.term)
 
-    def _on_vote_request(self, ask: VoteRequest, now: float) -> PeerResponse:
+    def _on_vote_request(self, request: VoteRequest, now: float) -> PeerResponse:
+        """Respond to a candidate, like Raft's RequestVote."""
         if self.is_stopping:
-            return self._build_response(ask, accepted=False)
-        is_in_barrier = self.state is ReplicaState.BARRIER
-        leading_until = self._barrier_deadline if is_in_barrier else self.lease_until
-        reply = self._election.handle_vote_request(ask, leading_until=leading_until, now=now)
-        if reply.granted:
-            self.detector = self.detector.without_master_before(ask.asked_term)
+            return self._build_response(request, accepted=False)
+        # A leader must not vote until its lease, or its post-election recovery, has timed out.
+        is_recovering = self.state is ReplicaState.BARRIER
+        leading_until = self._barrier_deadline if is_recovering else self.lease_until
+        response = self._election.handle_vote_request(request, leading_until=leading_until, now=now)
+        if response.granted:
+            # Stop redirecting clients to the previous master, and fetching records from it.
+            self.detector = self.detector.without_master_before(request.asked_term)
             self._fetch = None
-        return reply
+        return response
 
-    # --- fetching what this node lacks (E2, E3) ---------------------------------------------------
+    # --- fetching missing records (E2, E3) --------------------------------------------------------
 
     def _start_fetch(
-        self, source: Role, lineage: Lineage, now: float, *, after_s: float = 0.0
+        self, source: Role, lineage: Lineage, now: float, *, delay_s: float = 0.0
     ) -> None:
-        """Begin to fetch the table of another node; `do_due` sends the requests."""
+        """Start catching up on missing records from the peer ``source``, after ``delay_s``.
+
+        ``lineage`` is that peer's log position. `run_timers` sends the chunk requests.
+        """
         self._fetch_number += 1
         self._fetch = SnapshotFetcher(
             self.durable,
             source=source,
             lineage=lineage,
             number=self._fetch_number,
-            now=now + after_s,
+            now=now + delay_s,
         )
 
-    def _on_table_request(self, ask: TableChunkRequest, now: float) -> PeerResponse:
-        if self.replication and ask.has.term == self.ballot.term:
-            self.replication.on_caught_up(ask.sender, ask.has.op)
-        # Only after a piece has arrived there: a link that fails in one direction must not keep
-        # this node in its barrier.
-        if ask.start and ask.term == self.ballot.term:
+    def _on_table_request(self, request: TableChunkRequest, now: float) -> PeerResponse:
+        """Return the next snapshot chunk to a peer that is catching up."""
+        # `has` is the peer's last operation. Once it is in this term, replication can resume.
+        if self.replication and request.has.term == self.ballot.term:
+            self.replication.on_caught_up(request.sender, request.has.op)
+        # A new master keeps waiting for the peer only if chunks are arriving (a nonzero offset).
+        # Otherwise, a one-way network failure could stall its recovery forever.
+        if request.start and request.term == self.ballot.term:
             self._extend_barrier(now)
-        return self._snapshot_sender.handle_request(ask, now)
+        return self._snapshot_sender.handle_request(request, now)
 
     def _extend_barrier(self, now: float) -> None:
-        """Wait for a transfer that makes progress (E3). Another election would restart it."""
+        """Allow more time for a transfer in progress, which a new election would restart (E3)."""
         self._barrier_deadline = now + self.failover_s
 
-    def _on_chunk(self, fetch: SnapshotFetcher, reply: TableChunkResponse, now: float) -> None:
-        if not fetch.is_expected(reply):
+    def _on_chunk(self, fetch: SnapshotFetcher, response: TableChunkResponse, now: float) -> None:
+        """Store a snapshot chunk from a peer, and finish catching up if it is the last one."""
+        if not fetch.is_expected(response):
             return
-        is_elected = self.state is ReplicaState.BARRIER
-        if not fetch.is_usable(reply):
-            # The other node was restarted. A follower waits for the master's next message.
+        is_elected = self.state is ReplicaState.BARRIER  # Elected, but not yet serving.
+        if not fetch.is_usable(response):
+            # The peer restarted. A new master retries; a follower waits for the next append.
             self._fetch = None
             if is_elected:
-                after_s = self._config.heartbeat_s
-                self._start_fetch(fetch.source, fetch.lineage, now, after_s=after_s)
+                delay_s = self._config.heartbeat_s
+                self._start_fetch(fetch.source, fetch.lineage, now, delay_s=delay_s)
             return
-        self._extend_barrier(now)
-        if fetch.store_chunk(reply, now):
-            # Tell the other node that it is done.
+        self._extend_barrier(now)  # Progress postpones a new master's recovery deadline.
+        if fetch.store_chunk(response, now):
+            # A final request, past the last chunk, tells the peer that the transfer is complete.
             self.effects.append(fetch.request_next_chunk(retry_at=NEVER))
             self._fetch = None
             if is_elected:
@@ -350,40 +385,45 @@ class Replica:
                 self.durable.mark_complete()
 
     def _continue_fetch(self, fetch: SnapshotFetcher, now: float) -> None:
+        """Send the next chunk request when due. A follower abandons a stalled transfer."""
         if self.state is ReplicaState.FOLLOWING and now >= fetch.last_progress_at + self.failover_s:
             self._fetch = None
         elif now >= fetch.send_at:
-            again_at = now + RESEND_INTERVALS * self._config.heartbeat_s
-            self.effects.append(fetch.request_next_chunk(retry_at=again_at))
+            retry_at = now + RESEND_INTERVALS * self._config.heartbeat_s
+            self.effects.append(fetch.request_next_chunk(retry_at=retry_at))
 
     # --- leading ----------------------------------------------------------------------------------
 
     def _become_master(
         self, term: int, votes: Sequence[VoteResponse | HandoverRequest], *, how: str, now: float
     ) -> None:
-        """Begin the recovery barrier (E3)."""
+        """Take over after an election or handover, first fetching any newer records from a voter.
+
+        The node does not serve yet. It must first commit an operation in the new term (the
+        barrier), and steps down if that takes longer than the failover time.
+        """
         self._previous_master_seen_at = self.durable.voter.master_seen_at
-        # First this node's own vote, on disk: after a crash it must not vote for another node in
-        # the term that it led.
+        # Persist our vote first, so that a crash cannot lead to a second vote in this term.
         self.durable.save_vote(term, self.role)
         self._fetch = None
         self.detector = self.detector.without_master_before(term)
         self._election.withdraw()
         self._handover.finish(term)
-        self._elected_at, self._barrier_deadline = now, now + self.failover_s
+        self._elected_at = now
+        self._barrier_deadline = now + self.failover_s
         self._change_state(Transition.ELECTED)
         self.effects.append(JournalLine(name="elected", facts={"term": term, "how": how}))
-        # Every answered grant is on two nodes. So it is in the furthest of these tables.
-        furthest = max(votes, key=lambda vote: last_version(vote.lineage))
+        # Committed grants are on a majority, so the newest log among the voters has them all.
+        newest = max(votes, key=lambda vote: last_version(vote.lineage))
         if self._config.grants == FLEXNET:
-            self.durable.clear(now)
-        elif last_version(furthest.lineage) > self.durable.last_applied:
-            self._start_fetch(furthest.sender, furthest.lineage, now)
+            self.durable.clear(now)  # Emulate FLEXnet, whose new master starts empty.
+        elif last_version(newest.lineage) > self.durable.last_applied:
+            self._start_fetch(newest.sender, newest.lineage, now)
             return
         self._begin_term(now)
 
     def _begin_term(self, now: float) -> None:
-        """Replicate the first operation of this term: the table as it is."""
+        """Log the new term's initial no-op, as a Raft leader does, and start replicating."""
         self.durable.begin_term(self.ballot.term, now)
         self.replication = LogReplicator(
             role=self.role,
@@ -394,28 +434,27 @@ class Replica:
         )
 
     def _start_serving_if_ready(self, now: float) -> None:
-        """Start to serve once a second node has the table of this term (E3)."""
+        """Start serving as the new master once the term's initial no-op (the barrier) commits."""
         if self.state is not ReplicaState.BARRIER or self.replication is None:
             return
-        # Both are needed: the table on two nodes, so that the next master finds every grant, and a
-        # lease, since the acknowledgement may have travelled for too long (E5).
+        # The commit ensures that the next master finds every grant. Check the lease as well,
+        # because the acknowledgment may have been delayed until after it expired.
         if self.replication.committed < BARRIER_OP or now >= self.lease_until:
             return
         self._change_state(Transition.REPLICATED)
-        # A heartbeat at once: the other nodes have parked clients to send here.
+        # Announce this immediately, so that the peers redirect their waiting clients here.
         self._next_heartbeat_at = now
-        last_heard_at = self._previous_master_seen_at
+        master_seen_at = self._previous_master_seen_at
         facts = {
             "term": self.ballot.term,
-            "silent_s": None if last_heard_at == LONG_AGO else now - last_heard_at,
+            "silent_s": None if master_seen_at == LONG_AGO else now - master_seen_at,
             "barrier_s": now - self._elected_at,
         }
         self.effects += self._connection_logger.on_serving(self.detector, now)
         self.effects.append(JournalLine(name="serving", facts=facts))
 
     def _step_down(self, reason: str, now: float) -> None:
-        # Without replication nothing more is confirmed: the node refuses the requests that wait for
-        # an acknowledgement (G4).
+        # Clearing the replicator makes the node fail all uncommitted requests (G4).
         self.replication = self._fetch = None
         self._change_state(Transition.DEPOSED)
         self._election.postpone_until(now)
@@ -441,7 +480,7 @@ class Replica:
             self._change_state(Transition.DRAIN)
 
     def finish_drain(self, now: float, *, pending_responses: int) -> bool:
-        """End draining if it is time, with or without a handover. Return whether it has ended."""
+        """Complete or abort a leadership handover when due. Return True if draining is over."""
         if self.state is not ReplicaState.DRAINING or self.replication is None:
             return False
         outcome = self._handover.check_drain(
@@ -456,24 +495,24 @@ class Replica:
         return outcome is not None
 
     def _hand_over(self, now: float) -> None:
-        # Stop serving before the successor hears anything: from then on it may lead at any moment.
+        # Stop serving first, because the successor may take over as soon as it is notified.
         self.replication = None
         self._change_state(Transition.HANDED_OVER)
         self._handover.transfer_leadership(self._election.highest_seen_term, now)
 
-    def _on_transfer(self, ask: HandoverRequest, now: float) -> PeerResponse:
-        """Lead the offered term: the sender's vote and this node's own are two of three."""
-        leads = self.state in LEADER_STATES and self.ballot.term == ask.term
-        is_free = self.state is ReplicaState.FOLLOWING and not self.is_stopping
-        if is_free and self._handover.can_accept(ask, now):
-            self._become_master(ask.term, [ask], how="transfer", now=now)
-            leads = True
-        return self._build_response(ask, accepted=leads)
+    def _on_handover_request(self, request: HandoverRequest, now: float) -> PeerResponse:
+        """Take over if possible. The sender's vote and this node's vote form a majority."""
+        is_leader = self.state in LEADER_STATES and self.ballot.term == request.term
+        is_available = self.state is ReplicaState.FOLLOWING and not self.is_stopping
+        if is_available and self._handover.can_accept(request, now):
+            self._become_master(request.term, [request], how="transfer", now=now)
+            is_leader = True
+        return self._build_response(request, accepted=is_leader)
 
-    # --- time -------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------
 
     def run_timers(self, now: float) -> None:
-        """Do everything that is due."""
+        """Run the tasks that are due: liveness checks, heartbeats, retries and elections."""
         if now >= self._next_peer_check_at:
             self._update_live_peers(now)
         if now >= self._next_heartbeat_at:
@@ -483,40 +522,42 @@ class Replica:
         if self._fetch:
             self._continue_fetch(self._fetch, now)
         self._next_election_at = NEVER
-        # While a transfer is pending the node neither halts nor asks for votes: its successor may
-        # not have heard yet that it leads.
+        # Do not exit or start an election during a handover, because the successor may not have
+        # received the request yet.
         if self.state is ReplicaState.FOLLOWING and not self._handover.pending:
             if self.is_stopping:
-                self._halt("")
+                self._halt("")  # An empty reason means a clean shutdown.
             else:
                 self._next_election_at = self._election.start_election_if_due(self.detector, now)
         self._drain_if_due(now)
 
     @property
     def wake_at(self) -> float:
-        """When `do_due` next has something to do."""
-        soonest = min(self._next_heartbeat_at, self._next_peer_check_at, self._next_election_at)
+        """The earliest pending deadline, at which the caller must run the timers again."""
+        earliest = min(self._next_heartbeat_at, self._next_peer_check_at, self._next_election_at)
         if pending := self._handover.pending:
-            soonest = min(soonest, pending.send_at, pending.deadline)
+            earliest = min(earliest, pending.send_at, pending.deadline)
         if self._fetch:
-            soonest = min(soonest, self._fetch.send_at)
+            earliest = min(earliest, self._fetch.send_at)
         if self.state in LEASED_STATES:
-            soonest = min(soonest, self.lease_until)
+            earliest = min(earliest, self.lease_until)
         if self.state is ReplicaState.BARRIER:
-            soonest = min(soonest, self._barrier_deadline)
+            earliest = min(earliest, self._barrier_deadline)
         if self.state is ReplicaState.DRAINING:
-            soonest = min(soonest, self._handover.drain_deadline)
-        return soonest
+            earliest = min(earliest, self._handover.drain_deadline)
+        return earliest
 
     def _send_heartbeats(self, now: float) -> None:
+        """Tell both peers that this node is alive and who the master is, and do housekeeping."""
         self._next_heartbeat_at = now + self._config.heartbeat_s
         self._snapshot_sender.drop_unused(before=now - self.failover_s)
-        # What was heard since the last heartbeat only delays the next change.
+        # Messages received since the last heartbeat can only have postponed the next timeout.
         self._next_peer_check_at = self.detector.next_timeout_at(now)
         known = self.detector.master_to_report(now)
         master, master_term = (known.master, known.term) if known else (None, 0)
         if self.state is ReplicaState.SERVING:
-            master, master_term = self.role, self.ballot.term
+            master = self.role
+            master_term = self.ballot.term
         message = Heartbeat(
             **self.durable.message_header(),
             sent_at=now,
@@ -526,16 +567,16 @@ class Replica:
             hears=self.detector.responsive_peers(now),
             configuration=self.configuration,
         )
-        self.effects += [PeerSend(to=other, message=message) for other in PEER_ROLES[self.role]]
+        self.effects += [PeerSend(to=peer, message=message) for peer in PEER_ROLES[self.role]]
 
     def _update_live_peers(self, now: float) -> None:
-        """Note which nodes are alive; a master logs the changes (T14), and only a master (T6)."""
+        """Refresh the list of live peers. Only the master logs the changes (T6, T14)."""
         self._next_peer_check_at = self.detector.next_timeout_at(now)
         self._live_peers = self.detector.live_peers(now)
         if self.state in LEASED_STATES:
             self.effects += self._connection_logger.update(self._live_peers)
 
-    # --- changes of state -------------------------------------------------------------------------
+    # --- state transitions ------------------------------------------------------------------------
 
     def _change_state(self, transition: Transition) -> None:
         self.state = TRANSITIONS[self.state, transition]

@@ -1,8 +1,8 @@
-"""Replicate the seat table from the master to the other two nodes (E2, E4, E5).
+"""Replication of the seat table from the master to its followers (E2, E4, E5).
 
-A master numbers its operations from 1, the barrier. One message at a time is in flight to each
-node; what is written meanwhile goes with the next. So a slow node causes large batches, not a
-queue. A node that lacks more than the recent operations fetches them itself: `table_transfer`.
+Each term numbers its operations from 1. Only one request per follower is in flight, and operations
+written in the meantime go into the next one, so a slow follower gets larger batches instead of a
+growing queue. A follower that is too far behind fetches a snapshot (`table_transfer`).
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from palserver.model.seats import Record, RecordVersion, SeatRecord
 from palserver.model.timing import LONG_AGO
 
 MAX_RECENT_OPS = 2_000
-"""Operations kept to fill a gap: a second of full load."""
+"""How many operations are retained for lagging followers: about one second at full load."""
 
 MAX_APPEND_CHUNKS = 32
-"""The maximum size of an append, in table pieces. A larger gap needs a table transfer."""
+"""The maximum size of an append, in chunks. A larger gap requires a snapshot."""
 
 MAX_HOLDER_CHARS = 2_000_000
-"""Characters of all holders in one append. A node refuses a message of more than 16 MB."""
+"""The maximum length of all holder JSON in one append, as peers reject messages over 16 MiB."""
 
 
 class FollowerProgress:
-    """The state of another node, as the master knows it.
+    """The master's view of one follower's replication progress.
 
     Attributes:
-        acked: The operation up to which its table has no gap; None while it is not in step.
-        in_flight_since: When the message in flight was sent.
-        wants_message: It must be sent a message, even if it lacks nothing.
+        acked_op: Its last consecutive operation (Raft's matchIndex), or None if out of sync.
+        in_flight_since: When the outstanding request was sent.
+        needs_probe: Whether to send a request even if there are no new records.
     """
 
     def __init__(self) -> None:
@@ -44,50 +44,51 @@ class FollowerProgress:
 
 
 class LogReplicator:
-    """The master's log and its followers, in one term.
+    """Replicates the master's operations during one term, and tracks which are committed.
 
     Args:
         role: The master's role.
-        cluster: The triad's id.
-        lineage: The lineage of the master's table, which has just begun the term.
-        resend_s: Seconds after which an unanswered message is sent again.
-        piece_records: The records in one piece of a table.
-
-    Attributes:
-        committed: The last operation that is on two nodes (E4).
-        next_version: The version of the next operation's records.
-        newest_acked_sent_at: When the newest acknowledged message was sent (E5).
+        cluster: The cluster ID.
+        lineage: The lineage of the master's table at the start of the term.
+        resend_s: How long to wait for a response before resending.
+        chunk_size: The number of records per snapshot chunk.
     """
 
     def __init__(
         self, *, role: Role, cluster: str, lineage: Lineage, resend_s: float, chunk_size: int
     ) -> None:
+        """Set up the leader's state for a new term. ``lineage`` is its log position per term."""
         self.term = lineage[-1].term
-        self.op = BARRIER_OP
+        self.op = BARRIER_OP  # The last operation logged, at first the term's initial no-op.
         self.next_version = RecordVersion(self.term, BARRIER_OP + 1)
-        self.committed = 0
-        self.lease_start = LONG_AGO
-        self.followers = {other: FollowerProgress() for other in PEER_ROLES[role]}
+        self.committed = 0  # The last operation stored on a majority (Raft's commitIndex).
+        self.lease_start = LONG_AGO  # When the last acknowledged message was sent.
+        self.followers = {peer: FollowerProgress() for peer in PEER_ROLES[role]}
         self._role = role
         self._cluster = cluster
         self._lineage = lineage
         self._resend_s = resend_s
-        self._piece_records = chunk_size
-        self._recent: deque[tuple[int, tuple[Record, ...]]] = deque(maxlen=MAX_RECENT_OPS)
+        self._chunk_size = chunk_size
+        # (operation number, records) pairs, retained for followers that lag behind.
+        self._recent_ops: deque[tuple[int, tuple[Record, ...]]] = deque(maxlen=MAX_RECENT_OPS)
 
     def add(self, records: tuple[Record, ...]) -> None:
-        """Add an operation, whose records are in the master's own table and log already."""
+        """Queue an operation for replication. It must already be in the master's table and log."""
         self.op += 1
         self.next_version = RecordVersion(self.term, self.op + 1)
-        self._recent.append((self.op, records))
+        self._recent_ops.append((self.op, records))
 
     def count_pending_records(self) -> int:
-        """Count the recent records that no second node has yet."""
-        unconfirmed = islice(reversed(self._recent), max(0, self.op - self.committed))
-        return sum([len(records) for _, records in unconfirmed])
+        """Count the recent records that are not committed yet."""
+        uncommitted = islice(reversed(self._recent_ops), max(0, self.op - self.committed))
+        return sum([len(records) for _, records in uncommitted])
 
     def collect_due_appends(self, now: float) -> list[tuple[Role, AppendRequest]]:
-        """Return what to send now, and to whom. Nodes at the same position share a message."""
+        """Return the append requests to send now, as (follower, request) pairs.
+
+        Each follower has at most one request in flight, which is resent after a timeout. Followers
+        at the same position share a request, so it is only built once.
+        """
         due: list[tuple[Role, AppendRequest]] = []
         messages: dict[int | None, AppendRequest] = {}
         for role, follower in self.followers.items():
@@ -98,67 +99,81 @@ class LogReplicator:
             follower.in_flight_since = now if is_behind or follower.needs_probe else None
             if follower.in_flight_since is not None:
                 follower.needs_probe = False
-                acked = follower.acked_op
-                messages[acked] = messages.get(acked) or self._message_after(acked, now)
-                due.append((role, messages[acked]))
+                acked_op = follower.acked_op
+                messages[acked_op] = messages.get(acked_op) or self._build_catch_up_request(
+                    acked_op, now
+                )
+                due.append((role, messages[acked_op]))
         return due
 
-    def on_heartbeat_response(self, reply: HeartbeatResponse) -> None:
-        """Handle a reply of this term."""
-        follower = self.followers[reply.sender]
-        if reply.accepted:
-            self._acknowledge(follower, reply)
+    def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
+        """Update a follower's progress from a heartbeat response in the current term."""
+        follower = self.followers[response.sender]
+        if response.accepted:
+            self._acknowledge(follower, response)
         else:
-            follower.acked_op, follower.needs_probe = None, True
+            follower.acked_op = None
+            follower.needs_probe = True
 
-    def on_append_response(self, reply: AppendResponse) -> None:
-        """Handle a reply of this term."""
-        follower = self.followers[reply.sender]
+    def on_append_response(self, response: AppendResponse) -> None:
+        """Update a follower's progress from an append response in the current term."""
+        follower = self.followers[response.sender]
         follower.in_flight_since = None
-        if reply.accepted:
-            self._acknowledge(follower, reply)
+        if response.accepted:
+            self._acknowledge(follower, response)
         else:
-            # Tell it the lineage, once. While it fetches what it lacks, the heartbeats repeat that.
+            # The follower is out of sync. Send one probe with our log position, so that it can
+            # fetch what it is missing. Further probes are paced by its heartbeat responses.
             follower.needs_probe = follower.acked_op is not None
             follower.acked_op = None
 
     def on_caught_up(self, role: Role, op: int) -> None:
-        """Continue after this operation with a node that has fetched what it lacked."""
+        """Resume replication after ``op`` for a follower that has fetched a snapshot."""
         follower = self.followers[role]
         if follower.acked_op is None:
-            follower.acked_op, follower.in_flight_since, follower.needs_probe = op, None, True
+            follower.acked_op = op
+            follower.in_flight_since = None
+            follower.needs_probe = True
 
     def _acknowledge(
-        self, follower: FollowerProgress, reply: HeartbeatResponse | AppendResponse
+        self, follower: FollowerProgress, response: HeartbeatResponse | AppendResponse
     ) -> None:
-        follower.acked_op = max(reply.op, follower.acked_op or 0)
+        """Advance the master lease and the commit index on a follower's acknowledgment."""
+        follower.acked_op = max(response.op, follower.acked_op or 0)
         follower.needs_probe = False
-        # The lease counts from when the message was sent, not from when the reply came: another
-        # node may have elected a new master E after it received the message (E5).
-        self.lease_start = max(self.lease_start, reply.sent_at)
-        # This node and one other are two of three (E4).
+        # The lease starts when the request was sent, not when the response arrived, because the
+        # follower's election timeout has been running since it received the request.
+        self.lease_start = max(self.lease_start, response.sent_at)
+        # The master and one follower are a majority of three.
         self.committed = max(self.committed, follower.acked_op)
 
-    def _message_after(self, acked: int | None, now: float) -> AppendRequest:
-        """Return the operations after ``acked``, or the lineage if the follower must fetch."""
-        is_kept = acked == self.op or (self._recent and self._recent[0][0] <= (acked or 0) + 1)
-        if acked is not None and is_kept:
+    def _build_catch_up_request(self, acked_op: int | None, now: float) -> AppendRequest:
+        """Build an append request with the operations that a follower is missing.
+
+        If they cannot be sent, build a probe instead. It carries only the master's last operation
+        of each term (the lineage), from which the follower works out what to fetch.
+        """
+        is_kept = acked_op == self.op or (
+            self._recent_ops and self._recent_ops[0][0] <= (acked_op or 0) + 1
+        )
+        if acked_op is not None and is_kept:
             # From the end, since a follower rarely lacks more than a few of the recent operations.
-            missing = [self._recent[index][1] for index in range(acked - self.op, 0)]
-            if sum(map(len, missing)) <= MAX_APPEND_CHUNKS * self._piece_records:
+            missing = [self._recent_ops[index][1] for index in range(acked_op - self.op, 0)]
+            if sum(map(len, missing)) <= MAX_APPEND_CHUNKS * self._chunk_size:
                 records = tuple(chain.from_iterable(missing))
                 if (
-                    len(records) <= self._piece_records
-                    or _holders_size(records) <= MAX_HOLDER_CHARS
+                    len(records) <= self._chunk_size
+                    or _count_holder_chars(records) <= MAX_HOLDER_CHARS
                 ):
-                    return self._append(now, base_op=acked, records=records, lineage=())
+                    return self._build_request(now, base_op=acked_op, records=records, lineage=())
         base_op = 0 if self.op == BARRIER_OP else self.op
         lineage = extend_lineage(self._lineage, RecordVersion(self.term, self.op))
-        return self._append(now, base_op=base_op, records=(), lineage=lineage)
+        return self._build_request(now, base_op=base_op, records=(), lineage=lineage)
 
-    def _append(
+    def _build_request(
         self, now: float, *, base_op: int, records: tuple[Record, ...], lineage: Lineage
     ) -> AppendRequest:
+        """Build the request that replicates the operations after ``base_op`` to a follower."""
         return AppendRequest(
             sender=self._role,
             cluster=self._cluster,
@@ -171,7 +186,7 @@ class LogReplicator:
         )
 
 
-def _holders_size(records: tuple[Record, ...]) -> int:
-    """The characters of the holders, once for each checkout."""
+def _count_holder_chars(records: tuple[Record, ...]) -> int:
+    """Return the total length of the holder JSON, counting each checkout once."""
     grants = [record.grant for record in records if isinstance(record, SeatRecord)]
     return sum(map(len, {grant.id: grant.holder_json for grant in grants if grant}.values()))

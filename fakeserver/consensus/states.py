@@ -7,28 +7,31 @@ from enum import Enum
 
 
 class ReplicaState(Enum):
-    """Only SERVING grants seats. The protocol's ``state`` is finer: see `Node`."""
+    """A replica's consensus state. Only SERVING grants seats.
 
-    FOLLOWING = "no master, or another node"
-    BARRIER = "elected; its table is not on a second node yet (E3)"
+    The ``state`` in a status response is more detailed; see `NodeStateMachine`.
+    """
+
+    FOLLOWING = "follower or candidate"
+    BARRIER = "elected, and waiting for the term's first operation to commit"
     SERVING = "master"
-    DRAINING = "master about to hand over: finishes requests, accepts none (E6)"
+    DRAINING = "finishing pending requests before a handover, and accepting no new ones"
     HALTED = "stopped"
 
-    # As in `Role`.
+    # Members are singletons, and Enum's default hash is slow.
     __hash__ = object.__hash__
 
 
 class Transition(Enum):
-    """What changes the state."""
+    """The events that change a replica's state."""
 
-    ELECTED = "two of three votes, or the master's own by a transfer"
-    REPLICATED = "a second node has the barrier's table"
-    DEPOSED = "a higher term was seen, or the lease ran out"
-    DRAIN = "a better node is ready to lead, or this one is to stop"
+    ELECTED = "won an election or accepted a handover"
+    REPLICATED = "the term's first operation was committed"
+    DEPOSED = "saw a higher term, or the master lease expired"
+    DRAIN = "the preferred master is ready, or this node is shutting down"
     HANDOVER_ABORTED = "the handover failed"
-    HANDED_OVER = "the vote for the successor is saved"
-    HALT = "an orderly stop is done, or this node belongs to another triad"
+    HANDED_OVER = "the vote for the successor was persisted"
+    HALT = "shutdown is complete, or this node belongs to another cluster"
 
 
 TRANSITIONS: Mapping[tuple[ReplicaState, Transition], ReplicaState] = {
@@ -42,10 +45,10 @@ TRANSITIONS: Mapping[tuple[ReplicaState, Transition], ReplicaState] = {
     (ReplicaState.DRAINING, Transition.HANDED_OVER): ReplicaState.FOLLOWING,
     (ReplicaState.FOLLOWING, Transition.HALT): ReplicaState.HALTED,
 }
-"""All transitions. Any other is a defect and raises KeyError."""
+"""The valid transitions. Any other is a bug and raises KeyError."""
 
 LEADER_STATES = (ReplicaState.BARRIER, ReplicaState.SERVING, ReplicaState.DRAINING)
 """The states of the node that has won the current term."""
 
 LEASED_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
-"""The states that end with the master's lease (E5)."""
+"""The states that require a valid master lease (E5)."""

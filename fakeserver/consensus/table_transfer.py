@@ -1,8 +1,8 @@
-"""Send a seat table to another node in pieces, outside the vote (E2, E3).
+"""Chunked transfer of a seat table between nodes, like Raft's InstallSnapshot (E2, E3).
 
-The node that lacks records asks for one piece after another. It builds the new table beside its
-own, which stays in force until the last piece is there. So a transfer that fails leaves no trace,
-and a piece that comes late or twice changes nothing.
+The node that is missing records requests one chunk at a time, separately from the vote. It applies
+them to a staging table, which replaces the active one after the last chunk. Failed transfers and
+delayed or duplicate chunks therefore have no effect.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, Record, RecordVersion, SeatTable
 
 MAX_DIVERGED_RECORDS = 1_000
-"""The most local records in one request. A node with more to drop fetches the whole table."""
+"""A node with more diverged records than this fetches the whole table instead of listing them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableSnapshot:
-    """What another node lacks, as of its first request, last used at ``used_at``."""
+    """The records that a peer is missing, as of the first request of transfer ``number``."""
 
     number: int
     records: tuple[Record, ...]
@@ -31,141 +31,173 @@ class TableSnapshot:
 
 
 class SnapshotSender:
-    """Answers the requests of the other nodes. Each gets all pieces from one snapshot."""
+    """Serves chunk requests, using one consistent snapshot per transfer."""
 
     def __init__(self, durable: DurableState, *, chunk_size: int) -> None:
         self._durable = durable
-        self._piece_records = chunk_size
+        self._chunk_size = chunk_size
         self._snapshots: dict[Role, TableSnapshot] = {}
 
-    def handle_request(self, ask: TableChunkRequest, now: float) -> TableChunkResponse:
-        """Return the piece that is asked for."""
-        snapshot = self._snapshots.get(ask.sender)
-        if ask.start == 0 and (snapshot is None or snapshot.number < ask.number):
-            snapshot = self._take_snapshot(ask, now)
-        if snapshot is None or snapshot.number != ask.number:
-            return self.reject(ask)
-        self._snapshots[ask.sender] = replace(snapshot, used_at=now)
+    def handle_request(self, request: TableChunkRequest, now: float) -> TableChunkResponse:
+        """Return the requested chunk of the seat table to a peer that is catching up.
+
+        The first request of a transfer (identified by ``number``) takes a snapshot, so that all
+        chunks are consistent. A request past the end releases it.
+        """
+        snapshot = self._snapshots.get(request.sender)
+        if request.start == 0 and (snapshot is None or snapshot.number < request.number):
+            snapshot = self._take_snapshot(request, now)
+        if snapshot is None or snapshot.number != request.number:
+            return self.reject(request)
+        self._snapshots[request.sender] = replace(snapshot, used_at=now)
         total = len(snapshot.records)
-        if ask.start >= total:
-            del self._snapshots[ask.sender]
+        if request.start >= total:
+            del self._snapshots[request.sender]
         return TableChunkResponse(
             **self._durable.message_header(),
             accepted=True,
-            number=ask.number,
-            start=ask.start,
+            number=request.number,
+            start=request.start,
             total=total,
-            records=snapshot.records[ask.start : ask.start + self._piece_records],
+            records=snapshot.records[request.start : request.start + self._chunk_size],
             lineage=snapshot.lineage,
         )
 
-    def reject(self, ask: TableChunkRequest) -> TableChunkResponse:
-        """Return a reply without a piece."""
+    def reject(self, request: TableChunkRequest) -> TableChunkResponse:
+        """Build an empty response that tells the peer to restart its snapshot transfer."""
         return TableChunkResponse(
             **self._durable.message_header(),
             accepted=False,
-            number=ask.number,
-            start=ask.start,
+            number=request.number,
+            start=request.start,
             total=0,
             records=(),
             lineage=(),
         )
 
     def drop_unused(self, *, before: float) -> None:
-        """Drop the snapshots of transfers that have been silent since before this moment."""
+        """Release the snapshots of abandoned transfers, last used before the given time."""
         for role, snapshot in tuple(self._snapshots.items()):
             if snapshot.used_at < before:
                 del self._snapshots[role]
 
-    def _take_snapshot(self, ask: TableChunkRequest, now: float) -> TableSnapshot | None:
-        table, lineage = self._durable.table, self._durable.lineage
-        if ask.since != INITIAL_VERSION and last_common_version((ask.since,), lineage) != ask.since:
+    def _take_snapshot(self, request: TableChunkRequest, now: float) -> TableSnapshot | None:
+        """Collect the records that a peer needs to catch up from version ``request.since``.
+
+        Returns None if that version is not part of the local history (the lineage).
+        """
+        table = self._durable.table
+        lineage = self._durable.lineage
+        if (
+            request.since != INITIAL_VERSION
+            and last_common_version((request.since,), lineage) != request.since
+        ):
             return None
-        known = [table.current_record(record) for record in ask.newer]
-        older = [record for record in known if record and record.version <= ask.since]
+        # The peer will roll back its diverged records (`newer`), so it also needs our records for
+        # those seats, even if they predate `since`.
+        local_records = [table.current_record(record) for record in request.newer]
+        replacements = [
+            record for record in local_records if record and record.version <= request.since
+        ]
         return TableSnapshot(
-            number=ask.number,
-            records=(*older, *_records_since(table, ask.since)),
+            number=request.number,
+            records=(*replacements, *_records_since(table, request.since)),
             lineage=lineage,
             used_at=now,
         )
 
 
 class SnapshotFetcher:
-    """The transfer of another node's table to this one.
+    """Downloads a peer's table in chunks, and installs it.
 
     Args:
-        durable: This node's state, which the last piece changes.
-        source: The other node.
-        lineage: The last known lineage of its table.
-        number: Above the numbers of all earlier transfers of this node.
+        durable: The local state, whose table is replaced after the last chunk.
+        source: The peer to fetch from.
+        lineage: The last known lineage of the peer's table.
+        number: A transfer ID, higher than any that this node has used before.
 
     Attributes:
-        send_at: When to ask again, because no reply came.
-        heard_at: When the last piece came, or the transfer began.
+        send_at: When to send or resend the next request.
+        last_progress_at: When the last chunk arrived, or the transfer started.
     """
 
     def __init__(
         self, durable: DurableState, *, source: Role, lineage: Lineage, number: int, now: float
     ) -> None:
+        """Prepare to fetch the records of ``source`` from the point where the two logs diverge."""
         self.source = source
-        self.lineage = lineage
+        self.lineage = lineage  # The peer's last operation of each term.
         self.send_at = self.last_progress_at = now
         self._durable = durable
-        self._number = number
-        self._received = 0
-        self._since = last_common_version(durable.lineage, lineage)
-        self._newer = (
-            _records_since(durable.table, self._since) if self._since != INITIAL_VERSION else ()
+        self._transfer_id = number
+        self._received_count = 0
+        self._common_version = last_common_version(durable.lineage, lineage)
+        self._diverged_records = (
+            _records_since(durable.table, self._common_version)
+            if self._common_version != INITIAL_VERSION
+            else ()
         )
-        if self._since == INITIAL_VERSION or len(self._newer) > MAX_DIVERGED_RECORDS:
-            self._since, self._newer = INITIAL_VERSION, ()
-        self._table = durable.table
+        if (
+            self._common_version == INITIAL_VERSION
+            or len(self._diverged_records) > MAX_DIVERGED_RECORDS
+        ):
+            self._common_version = INITIAL_VERSION
+            self._diverged_records = ()
+        self._staging_table = durable.table
 
     def request_next_chunk(self, *, retry_at: float) -> PeerSend:
-        """Ask for the next piece, and once more at ``again_at`` if it does not come."""
+        """Build the request for the next snapshot chunk, and schedule a retry at ``retry_at``."""
         self.send_at = retry_at
         message = TableChunkRequest(
             **self._durable.message_header(),
-            number=self._number,
-            since=self._since,
-            start=self._received,
+            number=self._transfer_id,
+            since=self._common_version,
+            start=self._received_count,
             has=self._durable.last_applied,
-            newer=() if self._received else self._newer,
+            # The first request lists the local records that the peer must send replacements for.
+            newer=() if self._received_count else self._diverged_records,
         )
         return PeerSend(to=self.source, message=message)
 
-    def is_expected(self, reply: TableChunkResponse) -> bool:
-        """Whether this is the reply to the last request, and not a late or repeated one."""
-        return reply.number == self._number and reply.start == self._received
+    def is_expected(self, response: TableChunkResponse) -> bool:
+        """Whether this responds to the latest request, rather than being late or duplicated."""
+        return response.number == self._transfer_id and response.start == self._received_count
 
-    def is_usable(self, reply: TableChunkResponse) -> bool:
-        """Whether this is a piece of a table that has everything that the other node promised."""
-        return reply.accepted and last_version(reply.lineage) >= last_version(self.lineage)
+    def is_usable(self, response: TableChunkResponse) -> bool:
+        """Whether the chunk is from a table at least as recent as the peer advertised."""
+        return response.accepted and last_version(response.lineage) >= last_version(self.lineage)
 
-    def store_chunk(self, piece: TableChunkResponse, now: float) -> bool:
-        """Store a piece. Return whether it was the last one: then this node has the table."""
+    def store_chunk(self, chunk: TableChunkResponse, now: float) -> bool:
+        """Stage and log a snapshot chunk. After the last one, install the table and return True."""
         self.last_progress_at = now
-        is_only = len(piece.records) == piece.total
-        if not self._received:
-            self._table = self._table_for(now, in_place=is_only and not self._newer)
-        self._table.apply(piece.records, now)
-        self._durable.append_chunk(piece.records, since=None if self._received else self._since)
-        self._received += len(piece.records)
-        self.send_at = now
-        if self._received < piece.total:
+        is_only_chunk = len(chunk.records) == chunk.total
+        if not self._received_count:
+            self._staging_table = self._create_staging_table(
+                now, in_place=is_only_chunk and not self._diverged_records
+            )
+        self._staging_table.apply(chunk.records, now)
+        self._durable.append_chunk(
+            chunk.records, since=None if self._received_count else self._common_version
+        )
+        self._received_count += len(chunk.records)
+        self.send_at = now  # Request the next chunk immediately.
+        if self._received_count < chunk.total:
             return False
-        self._durable.install_table(self._table, piece.lineage)
+        self._durable.install_table(self._staging_table, chunk.lineage)
         return True
 
-    def _table_for(self, now: float, *, in_place: bool) -> SeatTable:
-        """The table to which the pieces are added."""
-        if self._since == INITIAL_VERSION:
+    def _create_staging_table(self, now: float, *, in_place: bool) -> SeatTable:
+        """Return the table that incoming snapshot chunks are applied to."""
+        if self._common_version == INITIAL_VERSION:
             return SeatTable(self._durable.features, now=now)
-        # A copy of 100,000 seats takes 0.1 s. Most nodes lack little, which comes in one piece.
-        return self._durable.table if in_place else self._durable.table.copy_without(self._newer)
+        # Copying 100,000 seats takes 0.1 s, so avoid it for the usual single-chunk transfer.
+        return (
+            self._durable.table
+            if in_place
+            else self._durable.table.copy_without(self._diverged_records)
+        )
 
 
 def _records_since(table: SeatTable, since: RecordVersion) -> tuple[Record, ...]:
-    """The records that are newer than ``since``."""
+    """Return the records that are newer than ``since``."""
     return tuple([record for record in table.records() if record.version > since])

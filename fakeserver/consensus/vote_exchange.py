@@ -1,4 +1,4 @@
-"""Vote, and ask for votes (E1, E2). The rules are functions of `voting_rules`."""
+"""Requesting, granting and counting votes, according to `voting_rules` (E1, E2)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from palserver.model.timing import LONG_AGO, NEVER
 
 
 class ElectionManager:
-    """The votes that one node gives and gets. ``now`` is its clock, in seconds."""
+    """Runs a node's side of elections, as voter and as candidate. Times use the node's clock."""
 
     def __init__(
         self, role: Role, durable: DurableState, *, heartbeat_s: float, failover_s: float
@@ -25,101 +25,104 @@ class ElectionManager:
         self._durable = durable
         self._heartbeat_s = heartbeat_s
         self._failover_s = failover_s
-        self._candidacy: Candidacy | None = None
-        self._retry_at = LONG_AGO
+        self._candidacy: Candidacy | None = None  # This node's election in progress.
+        self._retry_at = LONG_AGO  # The earliest time to start another election.
         self.highest_seen_term = durable.ballot.term
 
     # --- as a voter -------------------------------------------------------------------------------
 
     def handle_vote_request(
-        self, ask: VoteRequest, *, leading_until: float, now: float
+        self, request: VoteRequest, *, leading_until: float, now: float
     ) -> VoteResponse:
-        """Answer a candidate. ``leading_until``: until when this node may be master itself."""
+        """Grant or reject a vote. This node may itself be leader until ``leading_until``."""
         durable = self._durable
-        history = durable.has_history(ask.sender)
-        if self._goes_first(ask, now):
-            verdict = VoteDecision(granted=False, retry_s=self._heartbeat_s)
-            return self.build_response(ask, verdict, has_history=history)
-        verdict = voting_rules.decide_vote(
-            ask,
+        has_history = durable.has_history(request.sender)  # Seats may have been granted before.
+        if self._has_priority_over(request, now):
+            decision = VoteDecision(granted=False, retry_s=self._heartbeat_s)
+            return self.build_response(request, decision, has_history=has_history)
+        decision = voting_rules.decide_vote(
+            request,
             ballot=durable.ballot,
             voter=durable.voter,
-            has_history=history,
+            has_history=has_history,
             leading_until=leading_until,
             failover_s=self._failover_s,
             now=now,
         )
-        if verdict.granted:
+        if decision.granted:
             self._candidacy = None
-            # Leave the other candidate time to win and to be heard.
+            # Give the candidate time to win and announce itself.
             self._retry_at = now + 1.5 * voting_rules.election_retry_delay_s(
                 self._role, self._heartbeat_s
             )
-            # The vote is on disk before the reply leaves: a node that restarts in between must not
-            # vote for somebody else in this term (E1).
-            durable.adopt_cluster_id(ask.cluster)
-            durable.grant_vote(ask.asked_term, ask.sender)
-            facts = {"term": ask.asked_term, "for": ask.sender.value, "early": verdict.early}
+            # Persist the vote before responding, so that a restart cannot cause a second vote.
+            durable.adopt_cluster_id(request.cluster)
+            durable.grant_vote(request.asked_term, request.sender)
+            facts = {
+                "term": request.asked_term,
+                "for": request.sender.value,
+                "early": decision.early,
+            }
             durable.effects.append(JournalLine(name="voted", facts=facts))
-        return self.build_response(ask, verdict, has_history=history)
+        return self.build_response(request, decision, has_history=has_history)
 
-    def _goes_first(self, ask: VoteRequest, now: float) -> bool:
-        """Whether this node is the primary and a candidate, and so refuses the secondary."""
-        mine = self._candidacy
+    def _has_priority_over(self, request: VoteRequest, now: float) -> bool:
+        """Whether this node is the primary and is campaigning, so it rejects the secondary."""
+        candidacy = self._candidacy
         return (
             self._role is Role.PRIMARY
-            and mine is not None
-            and now < mine.priority_until
-            and mine.term >= ask.asked_term
+            and candidacy is not None
+            and now < candidacy.priority_until
+            and candidacy.term >= request.asked_term
         )
 
     def build_response(
-        self, ask: VoteRequest, verdict: VoteDecision, *, has_history: bool
+        self, request: VoteRequest, decision: VoteDecision, *, has_history: bool
     ) -> VoteResponse:
-        """The verdict as a message. A vote tells what the candidate's table may lack (E1)."""
+        """Build the response to a vote request.
+
+        A granted vote includes the local log position (``lineage``), so that the winner can fetch
+        what it is missing. ``has_history`` warns it that seats may have been granted before.
+        """
         return VoteResponse(
             **self._durable.message_header(),
-            asked_term=ask.asked_term,
-            granted=verdict.granted,
-            early=verdict.early,
-            retry_s=verdict.retry_s,
+            asked_term=request.asked_term,
+            granted=decision.granted,
+            early=decision.early,
+            retry_s=decision.retry_s,
             has_history=has_history,
-            lineage=self._durable.lineage if verdict.granted else (),
+            lineage=self._durable.lineage if decision.granted else (),
         )
 
     # --- as a candidate ---------------------------------------------------------------------------
 
-    def postpone_until(self, moment: float) -> None:
-        """Ask for no votes before this moment."""
-        self._retry_at = moment
+    def postpone_until(self, retry_at: float) -> None:
+        """Start no election before ``retry_at``."""
+        self._retry_at = retry_at
 
     def withdraw(self) -> None:
-        """End the open election, because a live master was heard."""
+        """Abandon the election in progress, because there is a master."""
         self._candidacy = None
 
     def next_election_at(self, detector: FailureDetector, now: float) -> float:
-        """The earliest time at which this node may ask for votes, given what it knows now."""
+        """Return the earliest time to start an election, or NEVER if this node cannot win one."""
         if self._role not in voting_rules.CANDIDATES or not detector.has_quorum(now):
             return NEVER
-        is_fresh = self._durable.ballot.term == 0 and detector.is_new_cluster()
-        if self._role is Role.PRIMARY and is_fresh:
-            # A fresh triad need not wait (E2).
+        is_new_cluster = self._durable.ballot.term == 0 and detector.is_new_cluster()
+        if self._role is Role.PRIMARY and is_new_cluster:
+            # A new cluster has no previous master whose lease must expire first.
             return self._retry_at
-        start = max(
+        start_at = max(
             voting_rules.earliest_election_at(self._durable.voter, failover_s=self._failover_s),
             detector.quorum_since,
         )
-        # The secondary waits one more heartbeat if the primary is alive, which goes first (E1).
-        if now >= start and self._role is Role.SECONDARY and detector.is_primary_alive(now):
-            start += self._heartbeat_s
-        return max(start, self._retry_at)
+        # The primary is the preferred master, so give it a head start if it is alive.
+        if now >= start_at and self._role is Role.SECONDARY and detector.is_primary_alive(now):
+            start_at += self._heartbeat_s
+        return max(start_at, self._retry_at)
 
     def start_election_if_due(self, detector: FailureDetector, now: float) -> float:
-        """Ask both other nodes for their votes if it is time.
-
-        Returns:
-            When the next election is due.
-        """
+        """Start an election if one is due, and return when the next one will be."""
         next_at = self.next_election_at(detector, now)
         if now < next_at:
             return next_at
@@ -127,60 +130,69 @@ class ElectionManager:
         return self._retry_at
 
     def _start_election(self, now: float) -> None:
-        # Nothing is saved or promised before the first vote comes. So a failed election changes no
-        # term and disturbs no master (E1).
-        pause_s = voting_rules.election_retry_delay_s(self._role, self._heartbeat_s)
-        asked_term = max(self._durable.ballot.term, self.highest_seen_term) + 1
-        last = self._candidacy
-        votes = last.votes if last and last.term == asked_term else ()
-        self._candidacy = Candidacy(term=asked_term, priority_until=now + pause_s / 2, votes=votes)
-        self._retry_at = now + pause_s
-        ask = VoteRequest(
+        """Request both peers' votes for the next term, and schedule a retry.
+
+        The local term does not change until the election is won, so as with Raft's pre-vote, a
+        failed attempt cannot depose a live master. Retries for the same term keep their votes.
+        """
+        retry_delay_s = voting_rules.election_retry_delay_s(self._role, self._heartbeat_s)
+        term = max(self._durable.ballot.term, self.highest_seen_term) + 1
+        previous = self._candidacy
+        votes = previous.votes if previous and previous.term == term else ()
+        self._candidacy = Candidacy(term=term, priority_until=now + retry_delay_s / 2, votes=votes)
+        self._retry_at = now + retry_delay_s
+        request = VoteRequest(
             **self._durable.message_header(),
-            asked_term=asked_term,
+            asked_term=term,
             has_history=self._durable.has_history(self._role),
         )
         self._durable.effects += [
-            PeerSend(to=other, message=ask) for other in PEER_ROLES[self._role]
+            PeerSend(to=peer, message=request) for peer in PEER_ROLES[self._role]
         ]
-        self._durable.effects.append(JournalLine(name="stood", facts={"term": asked_term}))
+        self._durable.effects.append(JournalLine(name="stood", facts={"term": term}))
 
-    def count_vote(self, vote: VoteResponse, now: float) -> tuple[VoteResponse, ...] | None:
-        """Handle a reply. Return the votes that elect this node, or None if they do not."""
-        mine = self._candidacy
-        if mine is None or vote.asked_term != mine.term:
+    def count_vote(self, response: VoteResponse, now: float) -> tuple[VoteResponse, ...] | None:
+        """Count a vote response. Return the winning votes, or None if not elected yet."""
+        candidacy = self._candidacy
+        if candidacy is None or response.asked_term != candidacy.term:
             return None
-        if not vote.granted:
-            self._note_retry_hint(mine, vote, now)
+        if not response.granted:
+            self._apply_retry_hint(candidacy, response, now)
             return None
         durable = self._durable
-        self._candidacy = mine = mine.with_vote(vote)
-        if mine.term <= durable.ballot.term:
-            # This node's own vote of that term is spent. No term is led twice.
+        self._candidacy = candidacy = candidacy.with_vote(response)
+        if candidacy.term <= durable.ballot.term:
+            # This node has already voted in that term, so it cannot vote for itself.
             return None
+        # A vote cast during the startup delay only counts if the election is unanimous.
         own_vote_early = now < durable.voter.startup_delay_until
-        if not voting_rules.is_elected(mine.votes, own_vote_early=own_vote_early):
+        if not voting_rules.is_elected(candidacy.votes, own_vote_early=own_vote_early):
             return None
-        # The candidate obeys the rules of every voter (E1): a master may have been heard, or a vote
-        # may report a history that this node lacks, since it asked.
-        history = durable.has_history(self._role) or any(each.has_history for each in mine.votes)
-        lacking_until = durable.voter.unknown_leases_until(has_history=history)
-        if now < max(durable.voter.master_alive_until(self._failover_s), lacking_until):
-            self._retry_at = max(self._retry_at, lacking_until)
+        # Recheck that this node may vote. Since the request, a master may have appeared, or a voter
+        # may have revealed earlier grants (history) whose leases must expire first.
+        has_history = durable.has_history(self._role) or any(
+            vote.has_history for vote in candidacy.votes
+        )
+        unknown_leases_until = durable.voter.unknown_leases_until(has_history=has_history)
+        if now < max(durable.voter.master_alive_until(self._failover_s), unknown_leases_until):
+            self._retry_at = max(self._retry_at, unknown_leases_until)
             return None
         self._candidacy = None
-        return mine.votes
+        return candidacy.votes
 
-    def _note_retry_hint(self, mine: Candidacy, vote: VoteResponse, now: float) -> None:
-        """Ask again when a voter reports that it may vote then; the sooner of two hints counts."""
+    def _apply_retry_hint(self, candidacy: Candidacy, vote: VoteResponse, now: float) -> None:
+        """Reschedule the election for when a rejecting voter expects to be able to vote.
+
+        If both voters suggest a time, use the earlier one.
+        """
         if vote.retry_s <= 0:
             return
         if vote.sender is Role.PRIMARY:
-            # The primary may wait for the same moment to be candidate itself, and goes first (E1).
+            # The primary may start its own election at that time, and has priority.
             wait_s = vote.retry_s + self._heartbeat_s
         else:
-            # Never in the same instant, or two nodes could exchange messages without end.
+            # A minimum delay prevents a busy loop of requests and rejections.
             wait_s = max(vote.retry_s, self._heartbeat_s / 50)
         retry_at = now + min(wait_s, self._failover_s)
-        self._retry_at = min(self._retry_at, retry_at) if mine.has_retry_hint else retry_at
-        self._candidacy = replace(mine, has_retry_hint=True)
+        self._retry_at = min(self._retry_at, retry_at) if candidacy.has_retry_hint else retry_at
+        self._candidacy = replace(candidacy, has_retry_hint=True)

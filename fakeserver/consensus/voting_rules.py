@@ -1,7 +1,6 @@
-"""The rules of an election: terms, votes, and the wait after a start (T2, T7, E1, E2).
+"""Election rules: who may vote, when, and how many votes win (T2, T7, E1, E2).
 
-Pure functions of what a node knows. All times are readings of the node's own clock, in seconds.
-``decide_vote`` gives a vote, ``is_elected`` makes a master.
+These are pure functions of a node's local state. Times are in seconds on the node's clock.
 """
 
 from __future__ import annotations
@@ -20,16 +19,17 @@ CANDIDATES = (Role.PRIMARY, Role.SECONDARY)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VoterState:
-    """What a node knows that limits its votes.
+    """The conditions that restrict when a node may vote.
 
     Attributes:
-        waits_until: E after the start. A restarted node has forgotten which master it heard.
-        lacks_until: One ttl, with margin, after the start. By then every lease that the node may
-            have forgotten has expired.
-        lost: The node lost records.
-        fresh: The disk was empty at the start. Harmless by itself: if the triad has granted
-            seats before, the disk was wiped.
-        master: The master heard last, at ``heard_at``.
+        startup_delay_until: One failover time after startup. A restarted node does not remember
+            which master's lease it acknowledged.
+        lost_leases_expire_at: One TTL plus a margin after startup, when any lease that the node
+            lost has expired.
+        may_have_lost_records: Whether acknowledged records may be missing.
+        started_empty: Whether the disk was empty. This means data loss only if the triad has
+            granted seats before.
+        master: The last master seen, at ``master_seen_at``.
     """
 
     startup_delay_until: float
@@ -40,8 +40,8 @@ class VoterState:
     master_seen_at: float = LONG_AGO
 
     def with_master_seen(self, master: Role, now: float) -> VoterState:
-        """The state after a message of a live master. It also ends the wait after a start."""
-        # Runs at every heartbeat; `replace` takes three times as long.
+        """Return a copy that records contact with a live master, which ends the startup delay."""
+        # This runs for every heartbeat, and `replace` would take three times as long.
         return VoterState(
             startup_delay_until=LONG_AGO,
             lost_leases_expire_at=self.lost_leases_expire_at,
@@ -52,26 +52,26 @@ class VoterState:
         )
 
     def after_sync(self) -> VoterState:
-        """The state after a master's whole table was received: nothing is lacking (E2)."""
+        """Return the state after catching up with a master, when no records are missing (E2)."""
         return replace(
             self, may_have_lost_records=False, started_empty=False, lost_leases_expire_at=LONG_AGO
         )
 
     def after_election(self) -> VoterState:
-        """The state after this node became master."""
+        """Return the state after this node has become master."""
         return replace(
             self.after_sync(), master=None, master_seen_at=LONG_AGO, startup_delay_until=LONG_AGO
         )
 
     def master_alive_until(self, failover_s: float, candidate: Role | None = None) -> float:
-        """Until when the node gives no vote because a master is alive (E1).
+        """Return until when the last master is presumed alive, which blocks voting (E1).
 
-        A master that is itself the candidate no longer serves in its old term.
+        This does not apply if that master is the candidate, because it has already stepped down.
         """
         return LONG_AGO if self.master in (None, candidate) else self.master_seen_at + failover_s
 
     def unknown_leases_until(self, *, has_history: bool) -> float:
-        """Until when leases may be in force that this node does not know (E2)."""
+        """Return until when clients may hold leases that this node has lost (E2)."""
         return (
             self.lost_leases_expire_at
             if self.may_have_lost_records or (self.started_empty and has_history)
@@ -82,17 +82,18 @@ class VoterState:
 def initial_voter_state(
     disk: DiskImage, *, failover_s: float, ttl_s: float, now: float
 ) -> VoterState:
-    """Derive the state from the disk.
+    """Determine how long a node must wait after startup before it can vote safely.
 
-    A node in term 0 has acknowledged nothing yet, or its disk was wiped: it cannot know which.
+    It waits out any master lease that it acknowledged before the restart, and also the client
+    leases if it may have lost records. A node in term 0 cannot tell whether it is new or was wiped.
     """
-    fresh = disk.ballot is None or disk.ballot.term == 0
-    flagged = disk.ballot is not None and disk.ballot.may_lack_records
+    started_empty = disk.ballot is None or disk.ballot.term == 0
+    has_unrepaired_loss = disk.ballot is not None and disk.ballot.may_lack_records
     return VoterState(
         startup_delay_until=now + failover_s,
         lost_leases_expire_at=now + with_drift_margin_s(ttl_s),
-        may_have_lost_records=not fresh and (disk.may_lack_records or flagged),
-        started_empty=fresh,
+        may_have_lost_records=not started_empty and (disk.may_lack_records or has_unrepaired_loss),
+        started_empty=started_empty,
     )
 
 
@@ -109,8 +110,8 @@ class VoteDecision:
     """A voter's decision.
 
     Attributes:
-        early: Granted before the wait after the start was over (E2).
-        retry_s: With a refusal, after how many seconds it may change; 0: not by waiting.
+        early: Whether the vote was granted during the startup delay (E2).
+        retry_s: How soon a rejected request may succeed, or 0 if waiting will not help.
     """
 
     granted: bool
@@ -119,7 +120,7 @@ class VoteDecision:
 
 
 def decide_vote(
-    ask: VoteRequest,
+    request: VoteRequest,
     *,
     ballot: SaveBallot,
     voter: VoterState,
@@ -128,39 +129,35 @@ def decide_vote(
     failover_s: float,
     now: float,
 ) -> VoteDecision:
-    """Decide whether to vote for ``ask.sender`` in ``ask.asked_term`` (E1, E2).
+    """Decide whether to vote for a candidate without risking two masters or lost leases.
 
-    Args:
-        ask: The request.
-        ballot: What this node has promised.
-        voter: What it knows.
-        history: Whether it knows that another node may have granted seats.
-        leading_until: Until when it may be master itself.
-        failover: E.
-        now: Its clock.
+    ``ballot`` is the persisted term and vote. ``has_history`` means that another node may have
+    granted seats before. This node may itself be leader until ``leading_until``.
     """
-    if ask.sender not in CANDIDATES or not can_vote_for(ballot, ask.asked_term, ask.sender):
+    if request.sender not in CANDIDATES or not can_vote_for(
+        ballot, request.asked_term, request.sender
+    ):
         return VoteDecision(granted=False)
     blocked_until = max(
         leading_until,
-        voter.master_alive_until(failover_s, ask.sender),
-        voter.unknown_leases_until(has_history=has_history or ask.has_history),
+        voter.master_alive_until(failover_s, request.sender),
+        voter.unknown_leases_until(has_history=has_history or request.has_history),
     )
     if now < blocked_until:
         return VoteDecision(granted=False, retry_s=blocked_until - now)
     if now >= voter.startup_delay_until:
         return VoteDecision(granted=True)
-    # The first election of a fresh triad need not wait.
-    if ballot.term == 0 and ask.asked_term == 1 and ask.sender is Role.PRIMARY:
+    # A new cluster may elect the primary during the startup delay, if the vote is unanimous.
+    if ballot.term == 0 and request.asked_term == 1 and request.sender is Role.PRIMARY:
         return VoteDecision(granted=True, early=True)
     return VoteDecision(granted=False, retry_s=voter.startup_delay_until - now)
 
 
 def can_vote_for(ballot: SaveBallot, term: int, candidate: Role) -> bool:
-    """Whether the node may vote for ``candidate``: once per term, and never in a lower one.
+    """Apply Raft's rule: one vote per term, and none in an earlier term.
 
-    The same candidate may get its vote again. It saves its own vote before it leads, so after a
-    restart it cannot ask for that term once more.
+    Repeating a vote for the same candidate is safe. A winner persists its own vote before it leads,
+    so it cannot campaign for that term again after a restart.
     """
     return term > ballot.term or (term == ballot.term and ballot.voted_for is candidate)
 
@@ -170,11 +167,11 @@ def can_vote_for(ballot: SaveBallot, term: int, candidate: Role) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidacy:
-    """An open election in which this node is candidate.
+    """An election in progress, in which this node is the candidate.
 
     Attributes:
-        until: Until then the primary does not vote for the secondary.
-        refused: A voter has reported when to ask again.
+        priority_until: Until this time, a campaigning primary does not vote for the secondary.
+        has_retry_hint: Whether a voter has suggested when to retry.
     """
 
     term: int
@@ -183,22 +180,22 @@ class Candidacy:
     has_retry_hint: bool = False
 
     def with_vote(self, vote: VoteResponse) -> Candidacy:
-        """Add a vote; a repeated one counts once."""
-        others = tuple(each for each in self.votes if each.sender is not vote.sender)
-        return replace(self, votes=(*others, vote))
+        """Return a copy with ``vote`` added, counting each voter once."""
+        other_votes = tuple(counted for counted in self.votes if counted.sender is not vote.sender)
+        return replace(self, votes=(*other_votes, vote))
 
 
 def is_elected(votes: Iterable[VoteResponse], *, own_vote_early: bool) -> bool:
-    """Whether the candidate's own vote and these make it master: two of three.
+    """Whether the peers' votes, together with the candidate's, win the election.
 
-    If its own or the other vote is early, all three are needed (E2).
+    Two of three suffice, unless either was cast during the startup delay (E2).
     """
     votes = tuple(votes)
     return len(votes) == 2 or (not own_vote_early and any(not vote.early for vote in votes))
 
 
 def earliest_election_at(voter: VoterState, *, failover_s: float) -> float:
-    """When a candidate may ask for votes: it obeys the rules of every voter (E1, E2)."""
+    """Return when a candidate may start an election: once it could vote itself (E1, E2)."""
     return max(
         voter.startup_delay_until,
         voter.master_alive_until(failover_s),
@@ -207,5 +204,5 @@ def earliest_election_at(voter: VoterState, *, failover_s: float) -> float:
 
 
 def election_retry_delay_s(role: Role, heartbeat_s: float) -> float:
-    """The pause after a failed election. The candidates' pauses differ, so they do not collide."""
+    """Return the delay after a failed election. It differs by role to avoid split votes."""
     return heartbeat_s * (1.0 if role is Role.PRIMARY else 1.7)

@@ -1,5 +1,10 @@
 """A node's HTTP server and peer client.
 
-Belongs here: bytes, connections, ports.
-Does not: the handling of a request (`node`), faults (`faults`).
+Requests are handled by `fakeserver.node`, and faults are defined in `fakeserver.faults`.
+
+Module map:
+
+    server  server, listener, ports, messages (parsing and encoding), guard (authentication)
+    client  peer_client, resolver
+    other   codec (re-exports for custom faults)
 """

@@ -1,4 +1,4 @@
-"""The names of `palserver.wire.codec` that users' faults import from here."""
+"""Re-exports parts of `palserver.wire.codec` for custom faults."""
 
 from palserver.wire.codec import Refused, Reply, write_reply
 

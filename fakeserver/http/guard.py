@@ -1,6 +1,6 @@
-"""What a fake node adds to the guard of palserver: its peers, and a signer that can play a fault.
+"""Extends palserver's request guard with peer authentication and faulty signatures.
 
-Nodes prove by a shared secret that they belong to the triad, or by the certificates of their hosts.
+Peers authenticate with either a shared secret or mutual TLS.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ MAX_PEER_MESSAGE_BYTES = 16 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRequestGuard(RequestGuard):
-    """The guard of a node that has peers.
+    """A request guard that also authenticates peers.
 
     Attributes:
-        secret: what the messages of peers must contain.
-        peers: without a secret, the hosts for which a peer must have a certificate. A node with
-            neither has no peers.
+        secret: The shared secret that peer requests must include.
+        peers: Without a secret, the hosts that a peer's certificate may be issued for. If neither
+            is set, peer requests are not authenticated.
     """
 
     secret: str = field(default="", repr=False)
     peers: Collection[str] = ()
 
     def check_peer(self, headers: Headers, cert_names: Collection[str]) -> None:
-        """Raise Refused unless ``is_peer``."""
+        """Raise Refused unless the request comes from a peer."""
         if not self.is_peer(headers, cert_names):
-            raise Refused("Only the other nodes of this triad may send this.", status=403)
+            raise Refused("This endpoint is restricted to the nodes of this triad.", status=403)
 
     def is_peer(self, headers: Headers, cert_names: Collection[str] = ()) -> bool:
-        """Return whether a message proves that another node of the triad has sent it.
+        """Authenticate a peer by the shared secret, or by its certificate if there is no secret.
 
-        ``certified`` has the names in the certificate of the sender, which TLS has verified.
+        ``cert_names`` are the host names in the sender's verified TLS certificate.
         """
         if self.peers and not self.secret:
             names = [normalize_host(name) for name in cert_names]
-            return any(_is_for(name, host) for name in names for host in self.peers)
-        given = dict(headers).get(SECRET_HEADER, b"")
-        return not self.secret or hmac.compare_digest(given, self.secret.encode("ascii"))
+            return any(_matches_host(name, host) for name in names for host in self.peers)
+        provided_secret = dict(headers).get(SECRET_HEADER, b"")
+        return not self.secret or hmac.compare_digest(provided_secret, self.secret.encode("ascii"))
 
 
-def _is_for(name: str, host: str) -> bool:
-    """Return whether the name in a certificate covers a host (RFC 6125, 6.4.3)."""
+def _matches_host(name: str, host: str) -> bool:
+    """Whether a certificate name, which may be a wildcard, matches a host (RFC 6125, 6.4.3)."""
     return name == host or (name[:2] == "*." and name[2:] == host.partition(".")[2])
 
 
@@ -61,9 +61,9 @@ class _ReplaySigner(ResponseSigner):
 
 
 def create_signer(seed: str, license_text: str, subject: bytes = b"") -> ResponseSigner:
-    """Return a signer for a private key, given as 64 hexadecimal digits.
+    """Create a response signer from an Ed25519 private key, given as 64 hexadecimal digits.
 
-    A fault can pass ``subject``, which is then signed instead of the digest of the request.
+    To simulate a replayed response, pass a fixed ``subject`` to sign instead of the request digest.
     """
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 

@@ -1,7 +1,7 @@
-"""Accept connections, a few in each turn of the event loop, even when descriptors run out.
+"""An accept loop that limits its work per iteration and survives file descriptor exhaustion.
 
-asyncio's own server accepts as many connections in one turn as may wait. When the process has no
-free descriptor, it logs an error for each of them, and accepts nothing for a second.
+asyncio's server accepts the whole backlog at once. When descriptors run out, it logs an error for
+each pending connection and stops accepting for a second.
 """
 
 from __future__ import annotations
@@ -22,10 +22,8 @@ if sys.platform != "win32":
     import resource
 
 MAX_ACCEPTS_PER_ITERATION = 32
-SPARE_DESCRIPTORS = 64  # for files and for other nodes; fewer under a very low limit
-ACCEPT_RETRY_DELAY_S = (
-    0.1  # pause in accepting when there is no descriptor even to refuse a connection
-)
+SPARE_DESCRIPTORS = 64  # Reserved for files and peers. Reduced if the limit is very low.
+ACCEPT_RETRY_DELAY_S = 0.1  # Applies when no descriptor is left even to reject a connection.
 
 OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
@@ -34,17 +32,18 @@ def raise_descriptor_limit() -> None:
     """Let this process open as many files and connections as the system permits."""
     if sys.platform != "win32":
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        with suppress(ValueError, OSError):  # macOS refuses "unlimited"
+        with suppress(ValueError, OSError):  # macOS rejects an unlimited value.
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 class ConnectionListener:
     """Accepts connections on a bound socket, which it owns.
 
-    ``create`` returns the protocol of a new connection; its argument is whether the connection must
-    be refused. ``make_room`` closes a connection that nobody uses, and returns whether there was
-    one. ``refusal`` returns what a client is sent that cannot be accepted at all. ``tls`` returns
-    the context that encrypts a new connection, or None.
+    Args:
+        protocol_factory: Creates a connection's protocol. It receives True to serve only peers.
+        close_idle_connection: Closes one idle connection, and returns whether it found one.
+        overload_response: Returns the bytes to send to a client that cannot be accepted.
+        tls: Returns the current TLS context, or None.
     """
 
     def __init__(
@@ -56,33 +55,34 @@ class ConnectionListener:
         overload_response: Callable[[], bytes],
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,
     ) -> None:
+        """Take ownership of ``sock``. No connections are accepted until `open`."""
         self._socket = sock
-        self._create = protocol_factory
-        self._make_room = close_idle_connection
-        self._refusal = overload_response
-        self._tls = tls
+        self._protocol_factory = protocol_factory
+        self._close_idle_connection = close_idle_connection
+        self._overload_response = overload_response
+        self._get_tls_context = tls
         self._loop = asyncio.get_running_loop()
-        self._acceptor: asyncio.Task[None] | None = None
-        # One for each connection that is not ready for requests yet, oldest first.
-        self._tasks: dict[asyncio.Task[None], None] = {}
-        self._reserve: int | None = None
+        self._accept_task: asyncio.Task[None] | None = None  # Only used on Windows.
+        # An ordered set of the connections that are still being set up, oldest first.
+        self._handshakes: dict[asyncio.Task[None], None] = {}
+        self._spare_fd: int | None = None  # Released to send an error when descriptors run out.
 
     async def open(self) -> None:
-        """Start accepting."""
-        _keep_read_buffers()
+        """Start accepting, and reserve a descriptor for rejecting clients if they run out."""
+        _raise_mmap_threshold()  # Makes asyncio's read buffers cheaper to allocate.
         self._socket.setblocking(False)
         self._socket.listen(BACKLOG)
         try:
             self._loop.add_reader(self._socket.fileno(), self._accept)
         except NotImplementedError:  # Windows, where descriptors do not run out
-            self._acceptor = self._loop.create_task(self._accept_until_closed())
+            self._accept_task = self._loop.create_task(self._accept_until_closed())
         else:
-            self._reserve = os.open(os.devnull, os.O_RDONLY)
+            self._spare_fd = os.open(os.devnull, os.O_RDONLY)
 
     def pause(self) -> None:
-        """Accept nothing more. Connections wait until the port is closed."""
-        if self._acceptor is not None:
-            self._acceptor.cancel()
+        """Stop accepting. New connections wait in the backlog until the port is closed."""
+        if self._accept_task is not None:
+            self._accept_task.cancel()
         with suppress(NotImplementedError):
             self._loop.remove_reader(self._socket.fileno())
 
@@ -90,14 +90,15 @@ class ConnectionListener:
         """Close the port. Accepted connections stay open."""
         self.pause()
         self._socket.close()
-        self._release_reserve()
+        self._release_spare_fd()
 
-    def _release_reserve(self) -> None:
-        if self._reserve is not None:
-            os.close(self._reserve)
-            self._reserve = None
+    def _release_spare_fd(self) -> None:
+        if self._spare_fd is not None:
+            os.close(self._spare_fd)
+            self._spare_fd = None
 
     def _accept(self) -> None:
+        """Accept a limited batch of connections, shedding load when descriptors run low."""
         for _ in range(MAX_ACCEPTS_PER_ITERATION):
             try:
                 connection, _ = self._socket.accept()
@@ -106,56 +107,60 @@ class ConnectionListener:
             except OSError as error:
                 if error.errno not in OUT_OF_DESCRIPTORS:
                     raise
-                # The descriptor of a closed connection is free in the next turn.
+                # A closed connection only frees its descriptor in the next loop iteration.
                 if not self._free_descriptor():
-                    self._refuse_one()
+                    self._reject_connection()
                 return
-            is_refused = _is_scarce(connection) and not self._free_descriptor()
-            self._start(connection, is_refused=is_refused)
+            # Keep the last descriptors for cluster peers, so that clients cannot break the quorum.
+            peers_only = _is_near_fd_limit(connection) and not self._free_descriptor()
+            self._start_connection(connection, peers_only=peers_only)
 
     async def _accept_until_closed(self) -> None:
-        # asyncio's own server would keep one TLS context, which faults replace at any time.
+        # asyncio's server has a fixed TLS context, but faults can replace ours at any time.
         while True:
             connection, _ = await self._loop.sock_accept(self._socket)
-            self._start(connection, is_refused=False)
+            self._start_connection(connection, peers_only=False)
 
-    def _start(self, connection: socket.socket, *, is_refused: bool) -> None:
-        task = self._loop.create_task(self._connect(connection, is_refused=is_refused))
-        self._tasks[task] = None
-        task.add_done_callback(lambda done: self._tasks.pop(done, None))
+    def _start_connection(self, connection: socket.socket, *, peers_only: bool) -> None:
+        task = self._loop.create_task(self._connect(connection, peers_only=peers_only))
+        self._handshakes[task] = None
+        task.add_done_callback(lambda done: self._handshakes.pop(done, None))
 
     def _free_descriptor(self) -> bool:
-        """Close an idle connection, or else the oldest of many TLS handshakes. False if neither."""
-        if self._make_room():
+        """Try to close an idle connection, or the oldest TLS handshake if many are pending."""
+        if self._close_idle_connection():
             return True
-        if self._tls() is None or len(self._tasks) <= 2 * MAX_ACCEPTS_PER_ITERATION:
+        if (
+            self._get_tls_context() is None
+            or len(self._handshakes) <= 2 * MAX_ACCEPTS_PER_ITERATION
+        ):
             return False
-        oldest = next(iter(self._tasks))
-        del self._tasks[oldest]
+        oldest = next(iter(self._handshakes))
+        del self._handshakes[oldest]
         return oldest.cancel()
 
-    async def _connect(self, connection: socket.socket, *, is_refused: bool) -> None:
+    async def _connect(self, connection: socket.socket, *, peers_only: bool) -> None:
         connection.setblocking(False)
         try:
             await self._loop.connect_accepted_socket(
-                lambda: self._create(is_refused), connection, ssl=self._tls()
+                lambda: self._protocol_factory(peers_only), connection, ssl=self._get_tls_context()
             )
-        except OSError:  # the client has left
+        except OSError:  # The client has disconnected.
             connection.close()
 
-    def _refuse_one(self) -> None:
-        """Refuse one connection using the reserved descriptor."""
-        self._release_reserve()
+    def _reject_connection(self) -> None:
+        """Use the spare file descriptor to accept one connection and send an overload error."""
+        self._release_spare_fd()
         with suppress(OSError):
             connection, _ = self._socket.accept()
             with connection:
                 connection.setblocking(False)
-                connection.send(self._refusal())
+                connection.send(self._overload_response())
                 connection.shutdown(socket.SHUT_WR)
-                # Unread data would reset the connection, and the client might lose the reply.
+                # Closing with unread data sends a reset, which could discard the response.
                 connection.recv(65536)
         try:
-            self._reserve = os.open(os.devnull, os.O_RDONLY)
+            self._spare_fd = os.open(os.devnull, os.O_RDONLY)
         except OSError:
             self.pause()
             self._loop.call_later(ACCEPT_RETRY_DELAY_S, self._resume)
@@ -165,8 +170,8 @@ class ConnectionListener:
             self._loop.add_reader(self._socket.fileno(), self._accept)
 
 
-def _is_scarce(connection: socket.socket) -> bool:
-    """Whether few descriptors are left. A new one has the lowest number that is free."""
+def _is_near_fd_limit(connection: socket.socket) -> bool:
+    """Whether few descriptors are left, given that a new socket gets the lowest free number."""
     if sys.platform != "win32":
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if limit != resource.RLIM_INFINITY:
@@ -175,11 +180,10 @@ def _is_scarce(connection: socket.socket) -> bool:
 
 
 @cache
-def _keep_read_buffers() -> None:
-    """Make glibc reuse the memory of asyncio's read buffers, once for each process.
+def _raise_mmap_threshold() -> None:
+    """Make glibc reuse the memory of asyncio's read buffers. Needed once per process.
 
-    asyncio reads into blocks of 256 KiB. glibc maps and unmaps every block above 128 KiB, until a
-    larger block has been freed once. Otherwise each read takes three more system calls and page
-    faults, a tenth of the CPU time of a node.
+    The buffers are 256 KiB, and glibc uses mmap for blocks over 128 KiB until a larger one has been
+    freed. That costs three system calls plus page faults per read, or 10% of a node's CPU time.
     """
     bytes(1024 * 1024)

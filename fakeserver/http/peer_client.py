@@ -1,11 +1,9 @@
-"""The connections from one node to another.
+"""A minimal HTTP/1.1 client for peer messages.
 
-There is a persistent connection for each peer and message kind, so that a slow append does not
-delay a heartbeat.
+Each peer and message kind has its own persistent connection, so a slow append cannot delay a
+heartbeat. A general-purpose client would cost more than all other heartbeat processing.
 
-It implements only the part of HTTP/1.1 that the nodes use. A general client takes more time than
-the rest of a heartbeat. After a timeout the connection is closed. The node gets no error; it
-notices that the reply is missing.
+A timeout closes the connection. Failures are not reported; the node simply gets no response.
 """
 
 from __future__ import annotations
@@ -21,29 +19,27 @@ from fakeserver.http.resolver import PeerResolver
 from palserver.model.addresses import DEFAULT_PORTS
 
 MAX_HEADER_BYTES = 64 * 1024
-HANDSHAKE_TIMEOUT_S = 3.0  # it takes milliseconds, and a second on an overloaded machine
+HANDSHAKE_TIMEOUT_S = 3.0  # Usually milliseconds, but up to a second on an overloaded machine.
 JSON_HEADERS = b"content-type: application/json\r\ncontent-length: %d\r\n\r\n"
 
-_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})\r\n", re.IGNORECASE)
+_CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})\r\n", re.IGNORECASE)
 
 
 class PeerClient:
-    """Sends messages of one kind to one peer, one at a time.
+    """Sends messages of one kind to one peer, one at a time. Use it from one event loop only.
 
-    ``deliver`` gets the kind and the body of each reply. At most ``limit`` messages wait; a new one
-    replaces the oldest. ``timeout_s`` limits each exchange. If the port of ``peer`` is 0, the ports
-    27000 to 27009 are tried. ``secret`` proves that the sender belongs to the triad, or its
-    certificate in ``tls``. ``when_forbidden`` is called once if the peer refuses that, or if TLS
-    fails: then with the reason.
+    Only connecting uses a task, because election messages must be sent without delay.
 
-    A message that is not answered on an older connection within ``doubt_s`` is sent again on a new
-    one: a firewall may have forgotten the older. If that is answered, ``when_renewed`` is called,
-    and the other links to this peer should be renewed. None: never.
-
-    A TLS handshake is not part of an exchange; it may take ``HANDSHAKE_TIMEOUT_S``.
-
-    All calls must come from one event loop. A task exists only while a connection is opened,
-    because elections need messages to leave at once.
+    Args:
+        peer: The host and port. If the port is 0, ports 27000 to 27009 are tried.
+        max_queued: The queue size. When the queue is full, the oldest message is dropped.
+        timeout_s: The request timeout. A TLS handshake gets ``HANDSHAKE_TIMEOUT_S`` in addition.
+        on_response: Called with the kind and body of each response.
+        secret: Authenticates this node, as an alternative to the certificate in ``tls``.
+        on_auth_failure: Called once if authentication fails, with the TLS error if there is one.
+        stale_timeout_s: How long to wait on a reused connection before retrying on a new one, in
+            case a firewall dropped it. None disables this.
+        on_reconnected: Called if that retry succeeds, so that other connections can be replaced.
     """
 
     def __init__(
@@ -61,183 +57,191 @@ class PeerClient:
         on_reconnected: Callable[[], object] = lambda: None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        self._when_forbidden = on_auth_failure
+        self._on_auth_failure = on_auth_failure
         self._tls = tls
         self._resolver = resolver
         self._host, port = peer
-        # The first one is tried next; port 0 means that the port is unknown (T13).
+        # The ports to try, in order. Port 0 means that it is unknown (T13).
         self._ports = deque([port] if port else DEFAULT_PORTS)
         self._kind = kind
-        head = f"POST /v1/peer/{kind} HTTP/1.1\r\nhost: {self._host}\r\n"
+        headers = f"POST /v1/peer/{kind} HTTP/1.1\r\nhost: {self._host}\r\n"
         if secret:
-            head += f"triad-secret: {secret}\r\n"
-        self._head = head.encode("ascii") + JSON_HEADERS
-        self._waiting: deque[bytes] = deque(maxlen=max_queued)
+            headers += f"triad-secret: {secret}\r\n"
+        self._header_template = headers.encode("ascii") + JSON_HEADERS
+        self._queue: deque[bytes] = deque(maxlen=max_queued)
         self._timeout_s = timeout_s
-        self._deliver = on_response
+        self._on_response = on_response
         self._connection: PeerConnection | None = None
-        self._connecting: asyncio.Task[None] | None = None
-        self._current: bytes | None = None
-        self._current_era = self._era = 0
-        self._timer: asyncio.TimerHandle | None = None
+        self._connect_task: asyncio.Task[None] | None = None
+        self._in_flight: bytes | None = None
+        self._in_flight_generation = self._generation = 0
+        self._timeout_timer: asyncio.TimerHandle | None = None
         self._doubt_s = stale_timeout_s
-        self._doubt: asyncio.TimerHandle | None = None
+        self._stale_timer: asyncio.TimerHandle | None = None
         self._when_renewed = on_reconnected
-        self._is_renewed = False
+        self._is_stale_retry = False
         self._is_closed = False
 
     @property
     def queue_size(self) -> int:
-        """The number of messages that wait."""
-        return len(self._waiting)
+        """The number of queued messages."""
+        return len(self._queue)
 
     @property
     def is_idle(self) -> bool:
-        """Whether no message waits and none is being sent."""
-        return not self._waiting and self._current is None
+        """Whether no message is queued or in flight."""
+        return not self._queue and self._in_flight is None
 
     def send(self, content: bytes) -> None:
-        """Send a message, after those that wait."""
+        """Queue a message for sending."""
         if self._is_closed:
             return
-        self._waiting.append(self._head % len(content) + content)
+        self._queue.append(self._header_template % len(content) + content)
         self._send_next()
 
     def discard_pending(self) -> None:
-        """Drop the waiting messages, and ignore the reply to the current one."""
-        self._waiting.clear()
-        self._era += 1
+        """Discard the queued messages, and ignore the response to the one in flight."""
+        self._queue.clear()
+        self._generation += 1
 
     def reconnect(self) -> None:
-        """Replace an older connection, and repeat the message that waits for its reply there."""
+        """Replace a reused connection that may be stale, resending any request in flight."""
         if self._connection is not None and self._connection.has_responded:
             self._disconnect()
-            if self._current is not None:
+            if self._in_flight is not None:
                 self._start_connect()
 
     def close(self) -> None:
-        """Close the connection at once, and send no more messages."""
+        """Close the connection immediately, and send no more messages."""
         self._is_closed = True
-        self._waiting.clear()
-        self._end_exchange()
+        self._queue.clear()
+        self._finish_request()
         self._disconnect()
 
     def _send_next(self) -> None:
-        if self._current is not None or not self._waiting:
+        """Send the next queued request, connecting if necessary, unless one is in flight."""
+        if self._in_flight is not None or not self._queue:
             return
-        self._current, self._current_era = self._waiting.popleft(), self._era
+        self._in_flight = self._queue.popleft()
+        self._in_flight_generation = self._generation
         loop = asyncio.get_running_loop()
         if self._connection is None:
             self._start_connect()
         else:
-            self._connection.send_request(self._current)
+            self._connection.send_request(self._in_flight)
+            # A firewall may have silently dropped a reused connection, so retry early on those.
             if self._doubt_s is not None and self._connection.has_responded:
-                self._doubt = loop.call_later(self._doubt_s, self._doubt_connection)
-        # Last, while the peer is at work already.
-        self._timer = loop.call_later(self._timeout_s, self._give_up)
+                self._stale_timer = loop.call_later(self._doubt_s, self._on_stale_connection)
+        # Start the timer last, so that it does not delay the request.
+        self._timeout_timer = loop.call_later(self._timeout_s, self._on_timeout)
 
-    def _doubt_connection(self) -> None:
-        self._is_renewed = True
+    def _on_stale_connection(self) -> None:
+        self._is_stale_retry = True
         self.reconnect()
 
     def _restart_timer(self, timeout_s: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = asyncio.get_running_loop().call_later(timeout_s, self._give_up)
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+            self._timeout_timer = asyncio.get_running_loop().call_later(timeout_s, self._on_timeout)
 
     def _start_connect(self) -> None:
         loop = asyncio.get_running_loop()
-        self._connecting = loop.create_task(self._connect(), name=f"link for {self._kind}")
+        self._connect_task = loop.create_task(self._connect(), name=f"link for {self._kind}")
 
     async def _connect(self) -> None:
-        loop, name = asyncio.get_running_loop(), self._host if self._tls else None
+        """Connect to the peer's first reachable address, and send the pending request."""
+        loop = asyncio.get_running_loop()
+        server_hostname = self._host if self._tls else None
         for address in await self._resolver.resolve():
             try:
                 _, connection = await loop.create_connection(
-                    self._new_connection,
+                    self._create_protocol,
                     address,
                     self._ports[0],
                     ssl=self._tls,
-                    server_hostname=name,
+                    server_hostname=server_hostname,
                 )
                 break
             except OSError as error:
-                self._note_tls_error(error)
+                self._report_tls_error(error)
         else:
-            self._fail()
+            self._fail_request()
             return
         self._connection = connection
-        if self._current is not None:
-            connection.send_request(self._current)
+        if self._in_flight is not None:
+            connection.send_request(self._in_flight)
         if self._tls is not None:
-            self._restart_timer(self._timeout_s)
+            self._restart_timer(self._timeout_s)  # The handshake had its own timeout.
 
-    def _new_connection(self) -> PeerConnection:
+    def _create_protocol(self) -> PeerConnection:
         """Return the protocol for a socket that has just connected. A TLS handshake follows."""
-        # A handshake can take longer than an exchange may. If each timeout started a new one, none
-        # would finish, and the triad would never have a quorum.
+        # A handshake can outlast the request timeout. If each timeout restarted it, none would
+        # finish, and the triad would never reach a quorum.
         if self._tls is not None:
             self._restart_timer(max(self._timeout_s, HANDSHAKE_TIMEOUT_S))
-        return PeerConnection(self._replied, self._lost)
+        return PeerConnection(self._handle_response, self._on_connection_lost)
 
-    def _replied(self, body: bytes | None) -> None:
-        era = self._current_era
+    def _handle_response(self, body: bytes | None) -> None:
+        """Deliver a response and send the next request. ``body`` is None for an HTTP error."""
+        generation = self._in_flight_generation
         if self._is_forbidden():
-            self._note_refusal("")
-        if self._is_renewed:
-            self._when_renewed()
-        self._end_exchange()
+            self._report_auth_failure("")
+        if self._is_stale_retry:
+            self._when_renewed()  # The old connection was dead, so others may be too.
+        self._finish_request()
         if body is None:
-            self._try_next_port()
-        elif era == self._era:
-            self._deliver(self._kind, body)
+            self._try_next_port()  # An unrelated server may be using this port.
+        elif generation == self._generation:  # Otherwise, the request has been discarded.
+            self._on_response(self._kind, body)
         self._send_next()
 
     def _is_forbidden(self) -> bool:
         return self._connection is not None and self._connection.is_forbidden
 
-    def _note_refusal(self, reason: str) -> None:
-        # At an unknown port there may be a server of another triad.
-        if self._when_forbidden and len(self._ports) == 1:
-            self._when_forbidden(reason)
-            self._when_forbidden = None
+    def _report_auth_failure(self, reason: str) -> None:
+        # While searching for the port, a rejection may come from another triad's server.
+        if self._on_auth_failure and len(self._ports) == 1:
+            self._on_auth_failure(reason)
+            self._on_auth_failure = None
 
-    def _note_tls_error(self, error: Exception | None) -> None:
-        # A peer that is killed just ends the connection.
+    def _report_tls_error(self, error: Exception | None) -> None:
+        # An unexpected EOF only means that the peer was killed.
         if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
-            self._note_refusal(getattr(error, "verify_message", "") or error.reason or str(error))
+            self._report_auth_failure(
+                getattr(error, "verify_message", "") or error.reason or str(error)
+            )
 
-    def _lost(self, connection: PeerConnection, error: Exception | None) -> None:
-        """Handle the end of a connection. Reconnect if it was in use: the peer may be new."""
+    def _on_connection_lost(self, connection: PeerConnection, error: Exception | None) -> None:
+        """Retry or fail the request in flight when its connection closes."""
         if connection is not self._connection:
             return
-        # With TLS 1.3 a peer refuses a certificate only after the handshake.
-        self._note_tls_error(error)
+        # With TLS 1.3, a peer only rejects a certificate after the handshake.
+        self._report_tls_error(error)
         self._connection = None
-        if self._current is None:
+        if self._in_flight is None:
             return
         if connection.has_responded:
-            self._start_connect()
+            self._start_connect()  # The connection worked before, so the peer may have restarted.
         else:
-            self._fail()
+            self._fail_request()
 
-    def _give_up(self) -> None:
+    def _on_timeout(self) -> None:
         self._disconnect()
-        self._fail()
+        self._fail_request()
 
-    def _fail(self) -> None:
-        """Handle a message that gets no reply."""
-        self._end_exchange()
+    def _fail_request(self) -> None:
+        """Abandon the request in flight, and continue with the next one."""
+        self._finish_request()
         self._try_next_port()
         self._send_next()
 
-    def _end_exchange(self) -> None:
-        self._current = None
-        self._is_renewed = False
-        for timer in (self._timer, self._doubt):
+    def _finish_request(self) -> None:
+        self._in_flight = None
+        self._is_stale_retry = False
+        for timer in (self._timeout_timer, self._stale_timer):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._doubt = None
+        self._timeout_timer = self._stale_timer = None
 
     def _try_next_port(self) -> None:
         if len(self._ports) > 1:
@@ -248,30 +252,27 @@ class PeerClient:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.disconnect()
-        if self._connecting is not None:
-            self._connecting.cancel()
-            self._connecting = None
+        if self._connect_task is not None:
+            self._connect_task.cancel()
+            self._connect_task = None
 
 
 class PeerConnection(asyncio.Protocol):
-    """One connection to a peer.
-
-    ``replied`` is called with the body of each reply, or None if the peer refused. ``lost`` is
-    called when the connection ends.
-    """
+    """One HTTP connection to a peer."""
 
     def __init__(
         self,
-        replied: Callable[[bytes | None], None],
-        lost: Callable[[PeerConnection, Exception | None], None],
+        on_response: Callable[[bytes | None], None],
+        on_connection_lost: Callable[[PeerConnection, Exception | None], None],
     ) -> None:
-        self._replied = replied
-        self._lost = lost
+        """Set the callbacks. ``on_response`` receives each body, or None for an HTTP error."""
+        self._on_response = on_response
+        self._on_connection_lost = on_connection_lost
         self._transport: asyncio.Transport | None = None
-        self._received = b""
-        self._expects_reply = False
-        self.has_responded = False
-        self.is_forbidden = False
+        self._buffer = b""
+        self._expects_response = False
+        self.has_responded = False  # Whether any response has arrived on this connection.
+        self.is_forbidden = False  # Whether the last response had status 403.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport."""
@@ -279,36 +280,37 @@ class PeerConnection(asyncio.Protocol):
         self._transport = transport
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the end of the connection."""
-        self._lost(self, exc)
+        """Notify the client that the connection has closed."""
+        self._on_connection_lost(self, exc)
 
     def send_request(self, request: bytes) -> None:
         """Send a request. The previous one must be complete."""
         assert self._transport is not None
-        self._expects_reply = True
+        self._expects_response = True
         self._transport.write(request)
 
     def disconnect(self) -> None:
-        """Close the connection at once."""
-        self._expects_reply = False
+        """Close the connection immediately."""
+        self._expects_response = False
         if self._transport is not None:
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Parse a reply. Close the connection if it is unexpected or not from a node."""
-        self._received += data
-        head, end, rest = self._received.partition(b"\r\n\r\n")
-        if not end and len(head) < MAX_HEADER_BYTES and self._expects_reply:
-            return
-        length = _LENGTH.search(head + b"\r\n")
+        """Buffer and parse an HTTP response. Disconnect if it is unsolicited or malformed."""
+        self._buffer += data
+        headers, separator, body = self._buffer.partition(b"\r\n\r\n")
+        if not separator and len(headers) < MAX_HEADER_BYTES and self._expects_response:
+            return  # The headers are incomplete.
+        length_match = _CONTENT_LENGTH.search(headers + b"\r\n")
         if (
-            not self._expects_reply
-            or length is None
-            or not len(rest) <= int(length[1]) <= MAX_PEER_MESSAGE_BYTES
+            not self._expects_response
+            or length_match is None
+            or not len(body) <= int(length_match[1]) <= MAX_PEER_MESSAGE_BYTES
         ):
             self.disconnect()
-        elif len(rest) == int(length[1]):
-            self._received = b""
-            self._expects_reply, self.has_responded = False, True
-            self.is_forbidden = head.startswith(b"HTTP/1.1 403 ")
-            self._replied(rest if head.startswith(b"HTTP/1.1 200 ") else None)
+        elif len(body) == int(length_match[1]):
+            self._buffer = b""
+            self._expects_response = False
+            self.has_responded = True
+            self.is_forbidden = headers.startswith(b"HTTP/1.1 403 ")
+            self._on_response(body if headers.startswith(b"HTTP/1.1 200 ") else None)

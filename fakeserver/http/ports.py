@@ -1,4 +1,4 @@
-"""Ports of the loopback interface, bound before a node starts."""
+"""Binds and reserves loopback ports before the nodes start."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from fakeserver.model.errors import FakeTriadError
 from palclient.platforms.addresses import would_shadow_listener
 from palserver.model.addresses import DEFAULT_PORTS
 
-BACKLOG = 2048  # connections that may wait to be accepted; the kernel's limit may be lower
+BACKLOG = 2048  # The kernel's limit may be lower.
 
 KEEP_ALIVE_OPTIONS = [
     (getattr(socket, name), seconds)
     for name, seconds in (("TCP_KEEPIDLE", 60), ("TCP_KEEPALIVE", 60), ("TCP_KEEPINTVL", 15))
     if hasattr(socket, name)
 ]
-"""Probes of idle connections, in seconds. TCP_KEEPALIVE is the name of the first on macOS.
+"""TCP keepalive timings in seconds. TCP_KEEPALIVE is the macOS name for TCP_KEEPIDLE.
 
-A node does not notice otherwise that a client is gone behind a firewall that forgot the connection.
+Without keepalive, a node would not notice when a firewall silently drops a client's connection.
 """
 
 CAN_HAND_OVER_SOCKETS = os.name == "posix"
-CAN_RESERVE = sys.platform == "linux"  # other systems cannot bind a second socket to a port
+CAN_RESERVE = sys.platform == "linux"  # Other systems cannot bind two sockets to one port.
 
 
 class ReservedPort:
-    """A port of the loopback interface, reserved for one node.
+    """A loopback port that is reserved for one node.
 
-    Port 0 means any free port; None means the first free one of 27000 to 27009 (T13).
+    Port 0 selects any free port, and None selects the first free one from 27000 to 27009 (T13).
 
-    On Linux, a second socket that is bound but does not listen reserves the port while no process
-    listens. Connections are refused then.
+    On Linux, a bound socket that never listens holds the port while the node is down. Connections
+    are refused during that time.
     """
 
     def __init__(self, host: str, port: int | None) -> None:
@@ -42,11 +42,12 @@ class ReservedPort:
         self.address: tuple[str, int] = self._reserved.getsockname()[:2]
 
     def hand_over(self) -> socket.socket | None:
-        """Return a listening socket for the node to take over, or None if it must bind itself."""
+        """Return a listening socket for a node process to inherit, or None if it must bind one."""
         if not CAN_HAND_OVER_SOCKETS:
             self.close()
             return None
         if CAN_RESERVE or self._reserved is None:
+            # On Linux, the first socket stays bound to hold the port while the node is down.
             listener = bind_socket(*self.address)
         else:
             listener, self._reserved = self._reserved, None
@@ -61,7 +62,7 @@ class ReservedPort:
 
 
 def bind_default_port(host: str) -> socket.socket:
-    """Return a socket on the first free port of 27000 to 27009 (T13). Raises FakeTriadError."""
+    """Bind the first free port in FLEXnet's default range, or raise FakeTriadError."""
     cause: FakeTriadError | None = None
     for port in DEFAULT_PORTS:
         if would_shadow_listener(host, port):
@@ -70,28 +71,29 @@ def bind_default_port(host: str) -> socket.socket:
             return bind_socket(host, port)
         except FakeTriadError as error:
             cause = cause or error
-    first, last = DEFAULT_PORTS[0], DEFAULT_PORTS[-1]
-    raise FakeTriadError(f"No port of {first} to {last} of {host} is free.") from cause
+    first = DEFAULT_PORTS[0]
+    last = DEFAULT_PORTS[-1]
+    raise FakeTriadError(f"No free port between {first} and {last} on {host}.") from cause
 
 
 def bind_socket(host: str, port: int) -> socket.socket:
-    """Return a socket bound to a port; 0 for any free one. Raises FakeTriadError."""
+    """Bind a TCP socket with keepalive enabled, or raise FakeTriadError. Port 0 picks any port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # Asyncio sets TCP_NODELAY only if the protocol is given.
-    bound = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    # asyncio only sets TCP_NODELAY if the protocol is explicit.
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        # Allows a port with connections in TIME_WAIT. On Windows the option has another meaning.
+        # Allow rebinding during TIME_WAIT. The option has a different meaning on Windows.
         if os.name == "posix":
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # The connections that it accepts inherit this.
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        # Python may know options that the system does not, as in Wine 8.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        # Accepted connections inherit this.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        # Python may define options that the system does not support, as on Wine 8.
         with suppress(OSError):
             for option, seconds in KEEP_ALIVE_OPTIONS:
-                bound.setsockopt(socket.IPPROTO_TCP, option, seconds)
-        bound.bind((host, port))
+                sock.setsockopt(socket.IPPROTO_TCP, option, seconds)
+        sock.bind((host, port))
     except OSError as error:
-        bound.close()
+        sock.close()
         reason = error.strerror or error
-        raise FakeTriadError(f"Cannot bind port {port} of {host}: {reason}.") from error
-    return bound
+        raise FakeTriadError(f"Cannot bind port {port} on {host}: {reason}.") from error
+    return sock

@@ -22,21 +22,19 @@ from palserver.wire import codec
 from palserver.wire.guard import ResponseSigner, unauthorized_response
 
 PEER_PATH = "/v1/peer/"
-ACCEPT_ITERATIONS = 3  # turns of the event loop until an accepted connection has its protocol
-SHUTDOWN_TIMEOUT_S = 1.0  # time for the last replies when the server closes
-FIRST_REQUEST_GRACE_S = (
-    0.01  # grace period before a new connection may be closed for another client
-)
-OVERLOAD_RETRY_AFTER_S = 1.0  # Retry-After for a client that is refused for lack of descriptors
+ACCEPT_ITERATIONS = 3  # Event loop iterations until an accepted connection has its protocol.
+SHUTDOWN_TIMEOUT_S = 1.0  # How long to wait for the last responses.
+FIRST_REQUEST_GRACE_S = 0.01  # How long a new connection is protected from eviction.
+OVERLOAD_RETRY_AFTER_S = 1.0  # The Retry-After value when file descriptors run out.
 
-# Client input per turn of the event loop: 25 checkouts, or 200 renewals in batches. On an
-# overloaded machine they take as long as the interval of heartbeats in a test.
+# Client input per event loop iteration: about 25 checkouts or 200 batched renewals. On an
+# overloaded machine, these take as long as a test's heartbeat interval.
 READ_BUDGET_BYTES = 8 * 1024
 
 # Much longer than any renewal interval, so that renewals do not need new connections.
 KEEP_ALIVE_TIMEOUT_S = 3600.0
 
-# The names in a certificate that are hosts, as ``ssl`` calls them. Others may not be strings.
+# The subjectAltName types that identify hosts. Values of other types may not be strings.
 HOST_SAN_TYPES = frozenset({"DNS", "IP Address"})
 
 Respond = Callable[[Answer | codec.Refused], object]
@@ -44,59 +42,55 @@ Cancel = Callable[[], object]
 
 
 class RequestHandler(Protocol):
-    """Answers the requests: a ``NodeDriver``, or what faults put in its place."""
+    """Handles decoded requests: a `NodeDriver`, or a wrapper that injects faults."""
 
     def submit(self, call: ClientCall, respond: Respond) -> Cancel | None:
-        """Pass on a client's request. Call ``respond`` once, possibly before returning.
+        """Submit a client's request. ``respond`` is called once, possibly before this returns.
 
         Returns:
-            A function to call if the connection closes before the answer, if one is needed.
+            An optional function that cancels the request if the client disconnects.
 
         Raises:
-            Refused: the node has halted.
+            Refused: The node has halted.
         """
 
     def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
-        """Return the reply to a peer's message. Raises Refused if there is none."""
+        """Return the response to a peer's request. Raises Refused if there is none."""
 
     def node_info(self) -> dict[str, object]:
-        """Return the members that every reply contains."""
+        """Return the fields that identify the node in every response."""
 
 
 class HttpConnection(asyncio.Protocol):
-    """One connection. It reads a request, waits for the answer, then reads the next request.
-
-    ``when_lost`` is called if the connection closes before the reply is sent. With ``is_refused``
-    it serves only other nodes.
-    """
+    """A server-side connection, which handles one request at a time."""
 
     transport: asyncio.Transport
 
     def __init__(self, server: HttpServer, *, peers_only: bool = False) -> None:
+        """Set up an HTTP connection. With ``peers_only``, clients get an overload error."""
         self.request: HttpRequest | None = None
-        self.on_disconnect: Cancel | None = None
-        self.was_used = True
-        # Until when the first request is expected, by the clock of the event loop.
-        self.grace_until = 0.0
+        self.on_disconnect: Cancel | None = None  # Cancels the pending request.
+        self.was_used = True  # Cleared by each sweep for idle connections.
+        self.grace_until = 0.0  # A new connection is not evicted before this loop time.
         self._server = server
         self._exchange: H11Exchange | None = None
-        self._unread = b""
-        self._is_busy = False
-        self._is_last = False
-        self._is_full = False
-        self._is_refused = peers_only
-        self._is_peer = False
-        self._certified: tuple[str, ...] = ()
+        self._buffer = b""
+        self._is_busy = False  # Whether a response is pending.
+        self._should_close = False
+        self._is_write_paused = False
+        self._peers_only = peers_only
+        self._is_peer = False  # Whether the sender is an authenticated cluster node.
+        self._cert_names: tuple[str, ...] = ()
 
     @property
     def is_idle(self) -> bool:
-        """Whether it may be closed for another client. Nodes keep their connections."""
-        return not (self._is_busy or self._is_last or self._is_peer or self._unread)
+        """Whether the connection may be evicted for another client. Peers are never evicted."""
+        return not (self._is_busy or self._should_close or self._is_peer or self._buffer)
 
     @property
     def unread_bytes(self) -> int:
-        """How much has arrived of the next request."""
-        return len(self._unread)
+        """The number of bytes received but not yet parsed."""
+        return len(self._buffer)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Add the connection to the server."""
@@ -104,7 +98,7 @@ class HttpConnection(asyncio.Protocol):
         self.transport = transport
         certificate = transport.get_extra_info("peercert") or {}
         names = certificate.get("subjectAltName", ())
-        self._certified = tuple([name for kind, name in names if kind in HOST_SAN_TYPES])
+        self._cert_names = tuple([name for kind, name in names if kind in HOST_SAN_TYPES])
         self.grace_until = asyncio.get_running_loop().time() + FIRST_REQUEST_GRACE_S
         self._server.connections[self] = None
 
@@ -115,35 +109,38 @@ class HttpConnection(asyncio.Protocol):
         self._server.remove_connection(self)
 
     def data_received(self, data: bytes) -> None:
-        """Parse a request, or keep the data until the previous request is answered."""
-        if self._is_last:
-            return  # RFC 9112, 9.6: nothing is read after the last request of a connection
+        """Parse incoming data, or apply backpressure if it cannot be handled yet.
+
+        Clients share a read budget per loop iteration. Peers are exempt, to keep heartbeats timely.
+        """
+        if self._should_close:
+            return  # Ignore data after the connection's last request (RFC 9112, 9.6).
         self.was_used = True
-        self._unread += data
+        self._buffer += data
         if (
             self._is_busy
-            or self._is_full
+            or self._is_write_paused
             or not (self._is_peer or self._server.reserve_read_budget(self))
         ):
             self.transport.pause_reading()
         else:
-            self._read()
+            self._process_buffer()
 
     def pause_writing(self) -> None:
-        """Accept no further request while the client does not read the replies."""
-        self._is_full = True
+        """Stop handling requests while the client is not reading its responses."""
+        self._is_write_paused = True
 
     def resume_writing(self) -> None:
-        """Accept requests again."""
-        self._is_full = False
+        """Resume handling requests."""
+        self._is_write_paused = False
         self.read_next()
 
-    def send(self, reply: codec.Reply) -> None:
-        """Send the reply to the current request."""
+    def send(self, response: codec.Reply) -> None:
+        """Send the response to the current request, through the fault injection hook if set."""
         exchange = self._exchange
         assert exchange is not None
-        data = exchange.encode(reply, close=self._is_last)
-        self._is_last = self._is_last or exchange.must_close
+        data = exchange.encode(response, close=self._should_close)
+        self._should_close = self._should_close or exchange.must_close
         if self._server.send_hook is None:
             self.transport.write(data)
             self.finish_response()
@@ -151,18 +148,18 @@ class HttpConnection(asyncio.Protocol):
             self._server.send_hook(self, data)
 
     def finish_response(self) -> None:
-        """Continue with the next request after the reply is sent."""
+        """Move on to the next request, or close, once the response has been sent."""
         self.request = self.on_disconnect = self._exchange = None
         self._is_busy = False
-        if self._is_last:
+        if self._should_close:
             self.transport.close()
-        elif self._unread:
-            # Not at once: the node may still be handling an event.
+        elif self._buffer:
+            # Defer this, because the node may still be handling an event.
             asyncio.get_running_loop().call_soon(self.read_next)
 
     def close(self) -> None:
-        """Close the connection, after the reply to the current request."""
-        self._is_last = True
+        """Close the connection once any pending response has been sent."""
+        self._should_close = True
         if not self._is_busy:
             self.transport.close()
 
@@ -173,65 +170,70 @@ class HttpConnection(asyncio.Protocol):
         self.was_used = self._is_busy
 
     def read_next(self) -> None:
-        """Read the next request, if it has arrived and may be answered now."""
-        if self._unread and not (self._is_busy or self._is_full or self.transport.is_closing()):
+        """Process the next buffered request, if the connection is ready for it."""
+        if self._buffer and not (
+            self._is_busy or self._is_write_paused or self.transport.is_closing()
+        ):
             self.transport.resume_reading()
-            self._read()
+            self._process_buffer()
 
-    def _read(self) -> None:
-        data, self._unread = self._unread, b""
+    def _process_buffer(self) -> None:
+        """Dispatch the buffered request if complete. On a parse error, respond and close."""
+        data, self._buffer = self._buffer, b""
         try:
             request = self._parse(data)
-        except codec.Refused as refused:
-            self._is_busy = self._is_last = True
-            self.send(self._server.encode(refused))
+        except codec.Refused as error:
+            self._is_busy = self._should_close = True
+            self.send(self._server.encode(error))
             return
         if request is not None:
-            self._answer(request)
+            self._dispatch(request)
 
     def _parse(self, data: bytes) -> HttpRequest | None:
+        """Feed data to the HTTP parser, and return the request once it is complete."""
         if self._exchange is None:
-            limit_of = partial(self._server.body_limit_bytes, cert_names=self._certified)
-            self._exchange = H11Exchange(limit_of)
+            get_body_limit = partial(self._server.body_limit_bytes, cert_names=self._cert_names)
+            self._exchange = H11Exchange(get_body_limit)
         request = self._exchange.feed(data)
         if request is None:
             interim = self._exchange.continue_response()
-            # Faults on replies do not support this one. Clients send the body without it.
+            # The fault injection hook cannot send "100 Continue". Clients proceed without it.
             if interim and self._server.send_hook is None:
                 self.transport.write(interim)
         elif self._exchange.must_close:
-            self._is_last = True
-        elif unread := self._exchange.trailing_data:
-            self._unread = unread
-            # Otherwise the end of the connection would be noticed before these requests are read.
+            self._should_close = True
+        elif pipelined := self._exchange.trailing_data:
+            self._buffer = pipelined
+            # Otherwise, an EOF could close the connection before these requests are handled.
             self.transport.pause_reading()
         return request
 
-    def _answer(self, request: HttpRequest) -> None:
+    def _dispatch(self, request: HttpRequest) -> None:
+        """Pass a request to the server, or reject it if the connection is reserved for peers."""
         self.request = request
-        self.grace_until = 0.0
+        self.grace_until = 0.0  # The first request ends the protection from eviction.
         self._is_busy = True
         guard = self._server.guard
-        is_from_peer = request.path.startswith(PEER_PATH)
-        self._is_peer = is_from_peer and guard.is_peer(request.headers, self._certified)
+        is_peer_path = request.path.startswith(PEER_PATH)
+        self._is_peer = is_peer_path and guard.is_peer(request.headers, self._cert_names)
         self._server.mark_used(self)
-        if self._is_refused and not self._is_peer:
-            self._is_last = True
+        if self._peers_only and not self._is_peer:
+            self._should_close = True
             self.send(self._server.overload_response())
             return
-        cancel = self._server.handle_request(request, self.send, self._certified)
+        cancel = self._server.handle_request(request, self.send, self._cert_names)
+        # Cancel on disconnect, unless the response was already sent or a fault has taken over.
         if self.request is request and self.on_disconnect is None:
             self.on_disconnect = cancel
 
 
 class HttpServer:
-    """Serves one node on a port of the loopback interface, on one event loop.
+    """Serves one node on a loopback port. Faults may replace its attributes at any time.
 
-    Faults replace two attributes at any time. ``endpoint`` answers the requests. ``send`` gets the
-    bytes of each reply and calls ``finish`` of the connection when they are sent; None writes them
-    to the socket at once. ``guard`` checks requests and signs the replies, ``tls`` encrypts them.
-
-    ``connections`` has the least recently used one first.
+    Attributes:
+        endpoint: Handles the decoded requests.
+        guard: Authenticates requests and signs responses.
+        send_hook: If set, sends each encoded response and then calls ``finish_response``.
     """
 
     def __init__(
@@ -240,25 +242,27 @@ class HttpServer:
         guard: NodeRequestGuard = NodeRequestGuard(),  # noqa: B008 - a frozen value
         tls: ssl.SSLContext | None = None,
     ) -> None:
+        """Create a server that passes the requests admitted by ``guard`` to ``endpoint``."""
         self.endpoint = endpoint
         self.guard = guard
         self.tls = tls
+        # Fault injection sets this to delay, corrupt or drop responses.
         self.send_hook: Callable[[HttpConnection, bytes], object] | None = None
-        self.connections: dict[HttpConnection, None] = {}
+        self.connections: dict[HttpConnection, None] = {}  # Least recently used first.
         self.address = ("", 0)
         self._listener: ConnectionListener | None = None
-        self._sweep: asyncio.TimerHandle | None = None
-        self._is_empty = asyncio.Event()
-        self._read_bytes = 0  # in this turn of the event loop
-        # Connections whose requests wait for a later turn.
-        self._postponed: deque[HttpConnection] = deque()
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._all_closed = asyncio.Event()
+        self._read_bytes = 0  # Client input in this event loop iteration.
+        # Connections that exceeded the read budget, and wait for a later iteration.
+        self._deferred: deque[HttpConnection] = deque()
 
     async def open(self, listener: socket.socket) -> None:
         """Accept connections on ``listener``, a bound socket that the server will close."""
         self.address = listener.getsockname()[:2]
         self._listener = ConnectionListener(
             listener,
-            protocol_factory=lambda is_refused: HttpConnection(self, peers_only=is_refused),
+            protocol_factory=lambda peers_only: HttpConnection(self, peers_only=peers_only),
             close_idle_connection=self._close_longest_idle,
             overload_response=lambda: H11Exchange(self.body_limit_bytes).encode(
                 self.overload_response(), close=True
@@ -266,13 +270,13 @@ class HttpServer:
             tls=lambda: self.tls,
         )
         await self._listener.open()
-        if self._sweep is None:
-            self._close_unused()
+        if self._idle_timer is None:
+            self._sweep_unused()
 
     def stop_accepting(self) -> None:
-        """Accept no new connections. Call ``close_port`` ``ACCEPT_ITERATIONS`` turns later.
+        """Stop accepting. Wait ``ACCEPT_ITERATIONS`` loop iterations before `close_port`.
 
-        asyncio loses connections that it is accepting when the port is closed.
+        Otherwise, asyncio loses the connections that it is still setting up.
         """
         if self._listener is not None:
             self._listener.pause()
@@ -284,20 +288,20 @@ class HttpServer:
             self._listener = None
 
     async def close(self) -> None:
-        """Close the port, then each connection after the reply to its current request."""
+        """Shut down gracefully, aborting connections whose responses do not finish in time."""
         self.stop_accepting()
         for _ in range(ACCEPT_ITERATIONS):
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # Let connections that were just accepted finish their setup.
         self.close_port()
-        if self._sweep is not None:
-            self._sweep.cancel()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
         for connection in tuple(self.connections):
             connection.close()
         if self.connections:
-            self._is_empty.clear()
+            self._all_closed.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
-                    await self._is_empty.wait()
+                    await self._all_closed.wait()
         for connection in tuple(self.connections):
             connection.transport.abort()
 
@@ -305,39 +309,38 @@ class HttpServer:
         """Remove a closed connection."""
         self.connections.pop(connection, None)
         if not self.connections:
-            self._is_empty.set()
+            self._all_closed.set()
 
     def mark_used(self, connection: HttpConnection) -> None:
         """Mark a connection as the most recently used."""
         self.connections[connection] = self.connections.pop(connection, None)
 
     def reserve_read_budget(self, connection: HttpConnection) -> bool:
-        """Whether a client's request may be read now. If not, it is read in a later turn.
+        """Charge a client's input to this loop iteration, or defer it and return False.
 
-        A thousand requests in one turn of the event loop would delay the heartbeats until another
-        node is elected.
+        Without a budget, a burst of requests could delay heartbeats enough to trigger a failover.
         """
         if not self._read_bytes:
-            asyncio.get_running_loop().call_soon(self._begin_turn)
-        may_read = self._read_bytes < READ_BUDGET_BYTES
+            asyncio.get_running_loop().call_soon(self._reset_read_budget)
+        has_budget = self._read_bytes < READ_BUDGET_BYTES
         self._read_bytes += connection.unread_bytes
-        if not may_read:
-            self._postponed.append(connection)
-        return may_read
+        if not has_budget:
+            self._deferred.append(connection)
+        return has_budget
 
-    def _begin_turn(self) -> None:
+    def _reset_read_budget(self) -> None:
         self._read_bytes = 0
-        while self._postponed and self._read_bytes < READ_BUDGET_BYTES:
-            connection = self._postponed.popleft()
+        while self._deferred and self._read_bytes < READ_BUDGET_BYTES:
+            connection = self._deferred.popleft()
             self.reserve_read_budget(connection)
             connection.read_next()
 
     def overload_response(self) -> codec.Reply:
-        """Return the reply to a client for whose connection there is no room."""
-        detail = "This node has no descriptor left for more connections."
-        refused = problem_response("overloaded", detail, retry_after_s=OVERLOAD_RETRY_AFTER_S)
+        """Build the response for a client that is rejected because descriptors have run out."""
+        detail = "This node has run out of file descriptors for new connections."
+        error = problem_response("overloaded", detail, retry_after_s=OVERLOAD_RETRY_AFTER_S)
         return self.encode(
-            Answer(token=0, status=refused.status, body=self._with_node_info(refused.body))
+            Answer(token=0, status=error.status, body=self._with_node_info(error.body))
         )
 
     def handle_request(
@@ -346,102 +349,104 @@ class HttpServer:
         respond: Callable[[codec.Reply], object],
         cert_names: tuple[str, ...] = (),
     ) -> Cancel | None:
-        """Pass a request to the endpoint. Call ``respond`` once, possibly before returning.
+        """Authenticate and route a request. ``respond`` is called once, possibly synchronously.
 
-        ``certified`` has the names in the certificate of the sender.
+        ``cert_names`` are the host names in the sender's TLS certificate.
 
         Returns:
-            A function to call if the connection closes before the reply, if one is needed.
+            An optional function that cancels the request if the client disconnects.
         """
         signer = self.guard.signer
         if signer is not None:
-            respond = _signed(respond, signer, request)
+            respond = _with_signature(respond, signer, request)
         try:
-            is_from_peer = request.path.startswith(PEER_PATH)
-            if is_from_peer:
+            is_peer_path = request.path.startswith(PEER_PATH)
+            if is_peer_path:
                 self.guard.check_peer(request.headers, cert_names)
             else:
                 self.guard.check_host_and_origin(request.headers)
-            limit_bytes = MAX_PEER_MESSAGE_BYTES if is_from_peer else codec.MAX_REQUEST_BYTES
+            limit_bytes = MAX_PEER_MESSAGE_BYTES if is_peer_path else codec.MAX_REQUEST_BYTES
             if len(request.body) > limit_bytes:
                 raise codec.body_too_large_error(limit_bytes)
-            if is_from_peer:
-                respond(self._answer_peer(request))
+            if is_peer_path:
+                respond(self._handle_peer_request(request))
                 return None
             call = codec.decode_request(
                 method=request.method, path=request.path, headers=request.headers, body=request.body
             )
             if not self.guard.is_authorized(call.request, request.headers):
-                refuse = partial(self._refuse_stranger, request.headers, respond)
-                return self.endpoint.submit(ClientCall(request=Status()), refuse)
-            return self.endpoint.submit(call, lambda answer: respond(self.encode(answer)))
-        except codec.Refused as refused:
-            respond(self.encode(refused))
+                # The error depends on whether this node is master, so query its status first.
+                reject = partial(self._reject_unauthorized, request.headers, respond)
+                return self.endpoint.submit(ClientCall(request=Status()), reject)
+            return self.endpoint.submit(call, lambda result: respond(self.encode(result)))
+        except codec.Refused as error:
+            respond(self.encode(error))
             return None
 
-    def _refuse_stranger(
+    def _reject_unauthorized(
         self,
         headers: codec.Headers,
         respond: Callable[[codec.Reply], object],
         status: Answer | codec.Refused,
     ) -> None:
         is_master = isinstance(status, Answer) and status.body.get("state") == "master"
-        refusal = unauthorized_response(headers, is_master=is_master)
-        respond(codec.write_reply(refusal.status, self._with_node_info(refusal.body)))
+        rejection = unauthorized_response(headers, is_master=is_master)
+        respond(codec.write_reply(rejection.status, self._with_node_info(rejection.body)))
 
     def body_limit_bytes(
         self, path: str, headers: codec.Headers, cert_names: tuple[str, ...] = ()
     ) -> int:
-        """Return the size limit of a body. Only the other nodes may send whole lease tables."""
+        """Return the maximum body size. Only peers may send large bodies, such as seat tables."""
         is_peer = path.startswith(PEER_PATH) and self.guard.is_peer(headers, cert_names)
         return MAX_PEER_MESSAGE_BYTES if is_peer else codec.MAX_REQUEST_BYTES
 
-    def encode(self, answer: Answer | codec.Refused) -> codec.Reply:
-        """Encode an answer, or a refusal with the members that every reply contains."""
-        if isinstance(answer, Answer):
-            return codec.write_reply(answer.status, answer.body)
+    def encode(self, result: Answer | codec.Refused) -> codec.Reply:
+        """Encode a result as an HTTP response, adding the node's identity to errors."""
+        if isinstance(result, Answer):
+            return codec.write_reply(result.status, result.body)
         return codec.write_reply(
-            answer.status, self._with_node_info(answer.body()), allow=answer.allow
+            result.status, self._with_node_info(result.body()), allow=result.allow
         )
 
     def _with_node_info(self, problem_body: Mapping[str, object]) -> dict[str, object]:
-        """Add the members that every reply contains."""
+        """Add the fields that identify the node in every response."""
         try:
             return {**self.endpoint.node_info(), **problem_body}
-        except codec.Refused:  # the node halts on this request
+        except codec.Refused:  # The node halted during this request.
             return dict(problem_body)
 
-    def _answer_peer(self, request: HttpRequest) -> codec.Reply:
+    def _handle_peer_request(self, request: HttpRequest) -> codec.Reply:
+        """Decode a consensus request from a peer, and return the node's encoded response."""
         if request.method != "POST":
-            detail = f"{request.method} is not allowed between nodes; use POST."
+            detail = f"{request.method} is not allowed for peer requests; use POST."
             raise codec.Refused(detail, status=405, allow="POST")
         kind = request.path.removeprefix(PEER_PATH)
         try:
             message = peer_messages.decode(kind, codec.decode_json_object(request.body))
         except ValueError as error:
-            raise codec.Refused(f"Not a message between nodes: {error}.") from error
+            raise codec.Refused(f"Invalid peer message: {error}.") from error
         if isinstance(message, peer_messages.PeerResponse):
-            raise codec.Refused("Not a message between nodes: a reply without a request.")
+            raise codec.Refused("Invalid peer message: expected a request, got a response.")
         return codec.write_reply(
             200, peer_messages.encode(self.endpoint.handle_peer_request(message))
         )
 
     def _close_longest_idle(self) -> bool:
-        """Close the connection that was unused for the longest time. Return False if all are used.
+        """Evict the least recently used idle connection, or return False if there is none.
 
-        A client opens a new one when it needs it. The first request may still be on its way.
+        Its client will reconnect when needed. New connections get a grace period to send a request.
         """
         now = asyncio.get_running_loop().time()
         for connection in tuple(self.connections):
             if not connection.is_idle:
-                self.mark_used(connection)
+                self.mark_used(connection)  # Move it to the end, to speed up the next search.
             elif now >= connection.grace_until:
                 connection.close()
                 return True
         return False
 
     def close_idle(self) -> None:
-        """Close idle connections of clients, and handshakes that stalled while TLS was off."""
+        """Close idle client connections, and any handshakes that stalled while TLS was off."""
         for connection in tuple(self.connections):
             is_plain = connection.transport.get_extra_info("ssl_object") is None
             if connection.is_idle:
@@ -449,18 +454,18 @@ class HttpServer:
             elif self.tls is not None and is_plain and connection.request is None:
                 connection.transport.close()
 
-    def _close_unused(self) -> None:
-        """Close connections without a request in the last ``KEEP_ALIVE_TIMEOUT_S`` seconds, and repeat."""
+    def _sweep_unused(self) -> None:
+        """Close the connections that were unused since the last sweep, and schedule the next."""
         for connection in tuple(self.connections):
             connection.close_if_unused()
-        self._sweep = asyncio.get_running_loop().call_later(
-            KEEP_ALIVE_TIMEOUT_S, self._close_unused
+        self._idle_timer = asyncio.get_running_loop().call_later(
+            KEEP_ALIVE_TIMEOUT_S, self._sweep_unused
         )
 
 
-def _signed(
+def _with_signature(
     respond: Callable[[codec.Reply], object], signer: ResponseSigner, request: HttpRequest
 ) -> Callable[[codec.Reply], object]:
-    """Return a function that signs a reply before it is sent."""
-    asked = request.method, request.path, request.body
-    return lambda reply: respond(signer.sign(asked, request.headers, reply))
+    """Wrap ``respond`` so that it signs the response first."""
+    request_parts = request.method, request.path, request.body
+    return lambda response: respond(signer.sign(request_parts, request.headers, response))

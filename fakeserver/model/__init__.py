@@ -1,5 +1,11 @@
 """Data types shared by a node's components, without I/O.
 
-Belongs here: events, messages between nodes, settings.
-Does not: seats and requests (`palserver.model`), rules about who may be master (`consensus`).
+Seats and client requests are defined in `palserver.model`.
+
+Module map:
+
+    messages       events (a node's input and output), peer_messages
+    configuration  config, node_config, license_files, roles, timing
+    seat table     lineage, table_log
+    other          errors, json_fields (re-exports for custom faults)
 """

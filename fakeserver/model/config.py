@@ -1,4 +1,4 @@
-"""The settings with which a node process starts."""
+"""The startup settings of a node process."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ DEFAULT_VENDOR = "palisade"
 """The vendor daemon of a triad without a license file."""
 
 GRANT_MODES = (REPLICATED, FLEXNET)
-"""At a change of master, the next one knows the grants (G2), or it starts empty (G5, E9)."""
+"""Whether a new master keeps the existing grants (G2) or starts empty (G5, E9)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeCredentials:
-    """What a node proves its identity with; each is empty if it has none. ``repr`` hides secrets.
+    """A node's keys and certificates. Unused fields are empty, and ``repr`` hides secrets.
 
     Attributes:
-        secret: Shared by the nodes of the triad.
-        signing_key: The private key for replies, 64 hexadecimal digits.
+        secret: The shared secret that authenticates peers.
+        signing_key: The private key that signs responses, as 64 hexadecimal digits.
         license_text: The license that contains the public key.
-        certificate: Path of a PEM file with the certificate for TLS, and the private key.
-        key_file: Path of the private key, if that is in another file.
-        ca_file: Path of the CA certificate with which the nodes verify each other.
-        access_key: What clients need for a checkout, a loan or the usage report.
+        certificate: The path of a PEM file with the TLS certificate and private key.
+        key_file: The path of the private key, if it is in a separate file.
+        ca_file: The path of the CA certificate used to verify peers.
+        access_key: The key that clients need to check out, borrow or query usage.
     """
 
     secret: str = field(default="", repr=False)
@@ -43,19 +43,17 @@ class NodeCredentials:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """One node of a triad. Times in seconds.
+    """The settings of one node, which are passed to its process as JSON.
 
     Attributes:
-        triad: ``(host, port)`` of the three nodes in role order.
-        folder: The node's own folder.
-        is_persistent: The folder outlives the triad, so it must survive a power cut.
-        options_file: Path of the options file, or None.
-        license_file: Path of a license file, read for a machine that has ``hostids``, or None.
-        interval_s: The license file's interval, which ``heartbeat_s`` stands for.
-        has_order_mismatch: The three license files order their SERVER lines differently (T11).
+        triad: The ``(host, port)`` of each node, in role order.
+        folder: The node's state directory.
+        is_persistent: Whether the state outlives the triad, and must survive a power failure.
+        hostids: The host IDs that ``license_file`` is validated against.
+        interval_s: The license's heartbeat interval, which ``heartbeat_s`` simulates.
+        has_order_mismatch: Whether the nodes' licenses order their SERVER lines differently (T11).
         grants: One of ``GRANT_MODES``.
-        credentials: What it proves its identity with.
-        names: Host names of this node, in addition to those in ``triad``.
+        names: This node's host names, in addition to those in ``triad``.
     """
 
     role: str
@@ -85,27 +83,28 @@ class NodeSettings:
 
     @property
     def failover_s(self) -> float:
-        """E, in seconds (T10)."""
+        """How long the master can be unresponsive before it is replaced (T10)."""
         return failover_s(self.heartbeat_s, self.interval_s)
 
     def to_json(self) -> dict[str, object]:
-        """Return the members for `from_json` in another process."""
+        """Serialize the settings for `from_json` in another process."""
         return asdict(self)
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> NodeSettings:
-        """Read what `to_json` returned, after JSON turned its tuples into lists."""
+        """Deserialize the output of `to_json`, converting lists back to tuples."""
         triad = tuple((host, port) for host, port in fields["triad"])
-        hostids, names = tuple(fields["hostids"]), tuple(fields["names"])
+        hostids = tuple(fields["hostids"])
+        names = tuple(fields["names"])
         credentials = NodeCredentials(**fields["credentials"])
-        read = {"triad": triad, "hostids": hostids, "names": names, "credentials": credentials}
-        return cls(**{**fields, **read})
+        parsed = {"triad": triad, "hostids": hostids, "names": names, "credentials": credentials}
+        return cls(**{**fields, **parsed})
 
 
 def check_loopback(host: str) -> None:
-    """Raise ValueError for a host that is not an address of the loopback interface."""
+    """Raise ValueError unless ``host`` is a loopback address."""
     if not is_loopback(host):
         raise ValueError(
-            f"A fake server must listen on a loopback address such as 127.0.0.1, got {host!r};"
-            " it trusts every client."
+            "A fake server trusts every client, so it must listen on a loopback address such as"
+            f" 127.0.0.1, got {host!r}."
         )

@@ -1,4 +1,4 @@
-"""The error of the fake triad, and the exit codes of a node."""
+"""The fake triad's exception class and node exit codes."""
 
 from __future__ import annotations
 

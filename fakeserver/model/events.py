@@ -1,8 +1,9 @@
-"""The input of a node (events) and its output (effects).
+"""The input (events) and output (effects) of `NodeStateMachine.handle`.
 
-``Node.handle(event, now)`` returns effects. The driver executes them in order, each to its end
-before the next: a record is on disk before the answer that relies on it leaves. ``now`` is a
-monotonic clock reading in seconds; ``Node.wake_at`` is when the node needs its next ``Tick``.
+The driver executes effects sequentially, so a record is on disk before the response that depends on
+it is sent. A ``token`` pairs a request with its response.
+
+Custom faults import this module and receive its objects, so the names must not change.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from fakeserver.model.lineage import Lineage
 from fakeserver.model.peer_messages import Message
 from palclient.licenses.options.reader import OptionsFile
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.requests import (  # noqa: F401 - faults of users import them from here
+from palserver.model.requests import (  # noqa: F401 - re-exported for custom faults
     Checkout,
     ClientCall,
     Renew,
@@ -31,21 +32,21 @@ from palserver.model.seats import Record, RecordVersion
 
 @fast_dataclass
 class ClientCalls:
-    """Requests that arrived together. Their records travel to the other nodes in one message."""
+    """Requests that arrived together. Their records are replicated in one message."""
 
     calls: tuple[ClientCall, ...]
 
 
 @fast_dataclass
 class ClientGone:
-    """The client closed the connection of an unanswered request: never serve it."""
+    """A client disconnected while its request was pending, so it must not be served."""
 
     token: int
 
 
 @fast_dataclass
 class PeerCall:
-    """A request of another node. The same ``handle`` returns exactly one `PeerAnswer`."""
+    """A request from a peer. Handling it produces exactly one `PeerAnswer`."""
 
     token: int
     message: Message
@@ -53,14 +54,14 @@ class PeerCall:
 
 @fast_dataclass
 class PeerReply:
-    """A peer's reply to a `PeerSend`. It may come late, twice or never."""
+    """A peer's response to a `PeerSend`. It may be delayed, duplicated or lost."""
 
     message: Message
 
 
 @fast_dataclass
 class Tick:
-    """The time ``wake_at`` has come."""
+    """The timer event, sent when the node's ``wake_at`` time is reached."""
 
 
 @fast_dataclass
@@ -70,21 +71,21 @@ class Stop:
 
 @fast_dataclass
 class Expired:
-    """Treat the licenses of exactly these features as expired: grant nothing, keep what is held."""
+    """Treat exactly these features as expired: deny new checkouts, but keep existing leases."""
 
     features: frozenset[str]
 
 
 @fast_dataclass
 class ReloadOptions:
-    """Apply the options file as it was read again (G7)."""
+    """Apply the options file after a reread (G7)."""
 
     options: OptionsFile
 
 
 @fast_dataclass
 class ClockSet:
-    """The wall clock was set, or has drifted. ``wall_epoch_s`` is that of `NodeConfig`."""
+    """The wall clock was set or has drifted. See `NodeConfig` for ``wall_epoch_s``."""
 
     wall_epoch_s: float
 
@@ -107,7 +108,7 @@ Event = (
 
 @fast_dataclass
 class Answer:
-    """The reply to a `ClientCall`. From status 400 on the body is a problem with a ``type``."""
+    """The response to a `ClientCall`. For status 400 and above, the body has an error ``type``."""
 
     token: int
     status: int
@@ -116,7 +117,7 @@ class Answer:
 
 @fast_dataclass
 class PeerSend:
-    """Send a request to another node. A reply comes back as a `PeerReply`, a failure not at all."""
+    """Send a request to a peer. A response arrives as a `PeerReply`; failures are not reported."""
 
     to: Role
     message: Message
@@ -124,7 +125,7 @@ class PeerSend:
 
 @fast_dataclass
 class PeerAnswer:
-    """The reply to a `PeerCall`."""
+    """The response to a `PeerCall`."""
 
     token: int
     message: Message
@@ -132,11 +133,12 @@ class PeerAnswer:
 
 @fast_dataclass
 class SaveBallot:
-    """Replace the small file with cluster, term, vote and incarnation; always flush it (E7).
+    """Persist the ballot: Raft's current term and vote, plus the node's identity (E7).
 
     Attributes:
-        may_lack_records: Records that this node acknowledged may be missing from its table. True
-            over restarts, until a master has brought the node up to date (E2).
+        incarnation: A counter that increases at every startup.
+        may_lack_records: Whether acknowledged records may be missing from the table. It stays set
+            across restarts, until the node has caught up with a master (E2).
     """
 
     cluster: str
@@ -148,14 +150,14 @@ class SaveBallot:
 
 @fast_dataclass
 class OpenLog:
-    """Continue the log of the seat table after a start. ``is_new`` drops what it contains."""
+    """Open the table log at startup, truncating it if ``is_new`` is set."""
 
     is_new: bool = False
 
 
 @fast_dataclass
 class AppendRecords:
-    """Append to the log of the seat table, in one write (E7). ``lineage`` is the table's now."""
+    """Append records to the table log in one write (E7). ``lineage`` includes them."""
 
     records: tuple[Record, ...]
     lineage: Lineage
@@ -163,10 +165,10 @@ class AppendRecords:
 
 @fast_dataclass
 class AppendPiece:
-    """Append a piece of another node's table to the log. It has no effect before `AdoptPieces`.
+    """Append a chunk of a peer's snapshot to the log. It takes effect with `AdoptPieces`.
 
     Attributes:
-        since: With the first piece, up to where this node's own records remain; else None.
+        since: For the first chunk, the version up to which local records are kept. Otherwise None.
     """
 
     records: tuple[Record, ...]
@@ -175,16 +177,16 @@ class AppendPiece:
 
 @fast_dataclass
 class AdoptPieces:
-    """Continue with the table of the pieces, and drop what it replaces."""
+    """Install the logged snapshot chunks, discarding the records that they replace."""
 
     lineage: Lineage
 
 
 @fast_dataclass
 class CompactLog:
-    """Replace the log of the seat table by these records and what is appended from now on.
+    """Replace the table log with these records, plus any that are appended later.
 
-    The driver does this in steps between other events.
+    The driver does this incrementally, between other events.
     """
 
     records: tuple[Record, ...]
@@ -193,14 +195,14 @@ class CompactLog:
 
 @fast_dataclass
 class DebugLine:
-    """Write a line to the debug log. Only a master does (T6)."""
+    """Write a line to the debug log. Only the master does this (T6)."""
 
     text: str
 
 
 @fast_dataclass
 class ReportLine:
-    """Write a line to the report log. Only a master does (T6)."""
+    """Write the JSON fields in ``members`` to the report log. Only the master does this (T6)."""
 
     members: Mapping[str, object]
 
@@ -215,7 +217,7 @@ class JournalLine:
 
 @fast_dataclass
 class Halt:
-    """End the process. ``reason`` is empty after an orderly stop."""
+    """Exit the process. ``reason`` is empty after a clean shutdown."""
 
     reason: str = ""
 
@@ -236,19 +238,19 @@ Effect = (
     | Halt
 )
 
-# --- the start ------------------------------------------------------------------------------------
+# --- startup --------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskImage:
-    """What a node finds on its disk at the start.
+    """The state that a node loads from disk at startup.
 
     Attributes:
-        ballot: None on a fresh disk.
-        may_lack_records: Written records may be lost: the log's tail is torn, or the machine
-            rebooted without ``fsync``. E2's long wait applies.
-        is_reset: The log on the disk does not count any more.
-        logged: How many records the log has, including those that later ones replace.
+        ballot: The term and vote, or None if the disk is empty.
+        may_lack_records: Whether the log has a torn tail, or the machine rebooted without
+            ``fsync``. The node must then wait a full TTL before voting (E2).
+        is_reset: Whether to discard the existing log.
+        logged: The number of records in the log, including superseded ones.
     """
 
     ballot: SaveBallot | None = None

@@ -1,3 +1,3 @@
-"""The readers of `palserver.model.json_fields`, which users' faults import from here."""
+"""Re-exports the validators in `palserver.model.json_fields` for custom faults."""
 
 from palserver.model.json_fields import *  # noqa: F403

@@ -1,4 +1,4 @@
-"""The license files of a fake triad: check their SERVER lines, and write test licenses."""
+"""Validation and generation of license files for a fake triad."""
 
 from __future__ import annotations
 
@@ -20,58 +20,59 @@ MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetica
 
 
 def validate_triad_license(license_file: LicenseFile) -> LicenseRejection | None:
-    """Object to a file with wrong SERVER lines, or not three of them (T10, T12)."""
-    path, servers = license_file.path, license_file.servers
+    """Return a rejection unless the license has the three valid SERVER lines of a cluster."""
+    path = license_file.path
+    servers = license_file.servers
     for error in license_file.server_errors:
         return LicenseRejection(code=BAD_FILE, path=path, line=error.line, reason=error.message)
     if license_file.is_triad:
         return None
-    reason = f"A triad needs three SERVER lines, and the file has {'one' if servers else 'none'}."
+    reason = f"A triad needs three SERVER lines, but the file has {'one' if servers else 'none'}."
     return LicenseRejection(
         code=BAD_FILE, path=path, line=servers[0].line if servers else 1, reason=reason
     )
 
 
 def resolve_server_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine, ...], bool]:
-    """Return the SERVER lines in role order, and whether the nodes' files agree on it (T11).
+    """Return the SERVER lines in role order, and whether the nodes' files agree on that order.
 
-    Files with the same hosts in different orders give the alphabetical order. The lines are those
-    of the first file.
+    The lines come from the first file. If another file lists the same servers in a different
+    order, fall back to alphabetical order, like FLEXnet, so that all nodes assign the same roles.
 
     >>> from palclient.licenses.file.model import LicenseFile
     >>> from palclient.licenses.file.server_lines import ServerLine
     >>> b, a = ServerLine(host="b", hostid="ANY"), ServerLine(host="A", hostid="ANY")
     >>> here, there = LicenseFile(servers=(b, a)), LicenseFile(servers=(a, b))
-    >>> [line.host for line in serving_order([here, there])[0]]
+    >>> [line.host for line in resolve_server_order([here, there])[0]]
     ['A', 'b']
-    >>> serving_order([here, here]) == ((b, a), True)
+    >>> resolve_server_order([here, here]) == ((b, a), True)
     True
     """
     first = files[0].servers
     alike = [
         one for one in files if sorted_server_addresses(one) == sorted_server_addresses(files[0])
     ]
-    if len({tuple(map(_place, one.servers)) for one in alike}) == 1:
+    if len({tuple(map(_server_address, one.servers)) for one in alike}) == 1:
         return first, True
-    return tuple(sorted(first, key=_place)), False
+    return tuple(sorted(first, key=_server_address)), False
 
 
-def sorted_server_addresses(read: LicenseFile) -> list[tuple[str, int]]:
-    """Return host and port of each SERVER line, in alphabetical order."""
-    return sorted(map(_place, read.servers))
+def sorted_server_addresses(license_file: LicenseFile) -> list[tuple[str, int]]:
+    """Return the host and port of each SERVER line, in alphabetical order."""
+    return sorted(map(_server_address, license_file.servers))
 
 
-def _place(server: ServerLine) -> tuple[str, int]:
-    """The sort key of a node; the port distinguishes nodes on one machine."""
+def _server_address(server: ServerLine) -> tuple[str, int]:
+    """Return a server's sort key. The port distinguishes nodes on the same machine."""
     return normalize_host(server.host), server.port or 0
 
 
 def generate_license(
     addresses: Sequence[tuple[str, int]], features: Mapping[str, int], *, primary_is_master: bool
 ) -> str:
-    """Return a license file for a triad at these addresses, for all versions up to 99.
+    """Generate a test license for the servers at ``addresses``, valid up to version 99.
 
-    With the extra ``signing`` it is signed with a new key, which is then discarded.
+    If the ``signing`` extra is installed, the license is signed with a throwaway key.
     """
     servers = [f"SERVER {host} ANY {port}" for host, port in addresses]
     servers[0] += " PRIMARY_IS_MASTER" if primary_is_master else ""
@@ -81,7 +82,7 @@ def generate_license(
         publisher = None
     text = format_license(servers, features, publisher, "99.0", "permanent")
     if len(read_license_file(text.encode()).features) != len(features):
-        raise ValueError(f"A license file cannot have these feature names: {', '.join(features)}.")
+        raise ValueError(f"At least one feature name is invalid: {', '.join(features)}.")
     return text
 
 
@@ -94,7 +95,7 @@ def format_license(
     *,
     extra_lines: Iterable[str] = (),
 ) -> str:
-    """Return a license file with these SERVER lines. Without a ``publisher`` it is unsigned."""
+    """Return the text of a license file, signing each feature if a ``publisher`` key is given."""
     lines = [*servers, f"VENDOR {DEFAULT_VENDOR}"]
     for name, seats in features.items():
         lines.append(f"FEATURE {name} {DEFAULT_VENDOR} {version} {expiry} {seats}")
@@ -109,13 +110,15 @@ def format_license(
 def list_unenforced_settings(
     license_file: LicenseFile | None, options: OptionsFile | None
 ) -> list[str]:
-    """What the files say and no server enforces, beyond their ``problems``: for the log."""
-    found = []
+    """Return log warnings for license and options settings that are valid but have no effect."""
+    warnings = []
     if license_file is not None:
         name = license_file.path or "license file"
-        found += [f"{name}, {each}" for each in enforcement.check_license_enforced(license_file)]
+        warnings += [
+            f"{name}, {problem}" for problem in enforcement.check_license_enforced(license_file)
+        ]
     if options is not None:
         problems = enforcement.check_options_enforced(options, license_file)
         problems += check_options(options, license_file) if license_file else ()
-        found += [f"{options.path or 'options file'}, {each}" for each in problems]
-    return found
+        warnings += [f"{options.path or 'options file'}, {problem}" for problem in problems]
+    return warnings

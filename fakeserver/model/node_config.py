@@ -1,4 +1,4 @@
-"""The configuration of a node: that of a real server, and what the fake's consensus needs."""
+"""The real server's node configuration, extended for the fake's consensus protocol."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from dataclasses import dataclass
 from palserver.model.node_config import NodeConfig
 
 REPLICATED, FLEXNET = "replicated", "flexnet"
-"""Whether the next master knows the grants of the last one.
+"""The grant modes, which determine what survives a failover.
 
-With ``REPLICATED`` it does, as in palserver (G2). With ``FLEXNET`` a new master starts empty, as
-FLEXnet's own servers do (G5).
+With ``REPLICATED``, a new master keeps all grants, like palserver (G2). With ``FLEXNET``, it starts
+empty, like FLEXnet (G5).
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FakeNodeConfig(NodeConfig):
-    """The configuration of one node of the fake.
+    """The configuration of one fake node.
 
     Attributes:
-        cluster: The id that a fresh triad takes.
-        heartbeat_s: The real seconds between two heartbeats.
-        server_lines: What the SERVER lines of its own license file say, to compare with others.
+        cluster: The cluster ID to use for a new triad.
+        heartbeat_s: The heartbeat interval in real seconds.
+        server_lines: A summary of the local license's SERVER lines, for comparison with peers.
         grants: ``REPLICATED`` or ``FLEXNET``.
-        piece_records: The records in one piece of a table that is sent to another node.
+        chunk_size: The number of records per snapshot chunk.
     """
 
     cluster: str
@@ -33,18 +33,18 @@ class FakeNodeConfig(NodeConfig):
 
     @property
     def borrowing_disabled_reason(self) -> str:
-        """See `NodeConfig`.
+        """Why seats cannot be borrowed, or an empty string if they can.
 
-        Borrowers do not renew, so a master that starts with an empty table would never learn of a
-        loan, and would grant its seat again.
+        Borrowed seats are not renewed, so a master that starts with an empty table would never find
+        out about them, and would grant them again.
         """
         if self.grants == FLEXNET:
-            return "The next master would not know of the seat (grants='flexnet')."
+            return "With grants='flexnet', a borrowed seat would be lost in a failover."
         return ""
 
     @property
     def compared_settings(self) -> tuple[object, ...]:
-        """See `NodeConfig`."""
+        """The settings that must match on all nodes. Peers compare them to report a mismatch."""
         return (
             self.triad,
             self.server_lines,

@@ -1,7 +1,8 @@
-"""Messages between nodes, as values and as JSON.
+"""The messages of the peer protocol, and their JSON encoding.
 
-Five kinds, each a request and a reply, travel by ``POST /v1/peer/{kind}``. Every message names its
-sender and carries the sender's cluster and term, so a late or duplicate one can be recognized.
+There are five kinds of request and response, sent with ``POST /v1/peer/{kind}``. Every message
+carries its sender, cluster ID and term, so that stale and duplicate messages can be detected. The
+field names are the JSON keys, and must not change.
 """
 
 from __future__ import annotations
@@ -21,15 +22,14 @@ Kind = Literal["heartbeat", "vote", "append", "table", "transfer"]
 
 @fast_dataclass
 class Heartbeat:
-    """Sent by every node to both others, every interval.
+    """Sent by every node to both peers, once per heartbeat interval.
 
     Attributes:
-        sent_at: The sender's clock in seconds. The reply repeats it: a master's lease counts from
-            it (E5).
-        leading: The sender is master of ``term``, or is elected and in its recovery barrier.
-        master: The serving master that the sender knows of, if any, in ``master_term``.
-        hears: The nodes that recently answered the sender.
-        configuration: The sender's digests, see `digests`.
+        sent_at: The sender's clock. The response echoes it as the start of the master lease (E5).
+        leading: Whether the sender has won ``term``, even if it is not serving yet.
+        master: The serving master known to the sender, if any, whose term is ``master_term``.
+        hears: The nodes that recently responded to the sender.
+        configuration: The sender's configuration digests; see `palserver.model.digests`.
     """
 
     kind: ClassVar[Kind] = "heartbeat"
@@ -46,7 +46,7 @@ class Heartbeat:
 
 @fast_dataclass
 class HeartbeatResponse:
-    """``accepted``: the sender follows this master, and its table has no gap up to ``op`` (E2)."""
+    """If ``accepted``, the sender follows this master and has all operations up to ``op`` (E2)."""
 
     kind: ClassVar[Kind] = "heartbeat"
     sender: Role
@@ -75,13 +75,12 @@ class VoteRequest:
 
 @fast_dataclass
 class VoteResponse:
-    """Grant or refuse a vote.
+    """Grant or reject a vote.
 
     Attributes:
-        early: Granted before the voter's wait was over, as a fresh node may. It counts only if both
-            other nodes vote too (E2).
-        retry_s: With a refusal, after how many seconds the answer may change; 0: not by waiting.
-        lineage: With a vote, that of the voter's table. The candidate fetches what it lacks later.
+        early: Granted by a new node during its startup delay, so the vote must be unanimous (E2).
+        retry_s: How soon a rejected request may succeed, or 0 if waiting will not help.
+        lineage: The voter's lineage if granted, so that the winner can fetch missing records.
     """
 
     kind: ClassVar[Kind] = "vote"
@@ -98,11 +97,11 @@ class VoteResponse:
 
 @fast_dataclass
 class AppendRequest:
-    """Replicate what the operations after ``base_op`` wrote, up to ``op``.
+    """Replicate the records of the operations after ``base_op``, up to and including ``op``.
 
     Attributes:
-        base_op: 0 means the table with which the term began.
-        lineage: The lineage of the master's table, for a node not known to follow; else empty.
+        base_op: The preceding operation, or 0 for the start of the term.
+        lineage: The master's lineage if the follower may be out of sync. Otherwise empty.
     """
 
     kind: ClassVar[Kind] = "append"
@@ -118,9 +117,9 @@ class AppendRequest:
 
 @fast_dataclass
 class AppendResponse:
-    """``accepted``: the records are on disk, and the table has no gap up to ``op``.
+    """If ``accepted``, the sender has stored all operations up to ``op``.
 
-    Otherwise the terms differ, or the sender lacks earlier operations.
+    Otherwise, the terms differ or the sender is missing earlier operations.
     """
 
     kind: ClassVar[Kind] = "append"
@@ -134,15 +133,15 @@ class AppendResponse:
 
 @fast_dataclass
 class TableChunkRequest:
-    """Request the next piece of the receiver's table (E2).
+    """Request the next chunk of the receiver's table (E2).
 
     Attributes:
-        number: Identifies this transfer. A later one of the same sender has a higher number.
-        since: Up to where both tables are the same; FRESH to get all records.
-        start: How many records the sender has already. All of them: the transfer is complete.
-        has: The last operation of the sender's table.
-        newer: With the first request, the sender's own records after ``since``. The reply includes
-            what the receiver has about the same seats, however old.
+        number: The transfer ID, which increases with each of the sender's transfers.
+        since: The last version that both tables share, or INITIAL_VERSION to fetch everything.
+        start: The number of records received so far. The total signals that the transfer is done.
+        has: The last operation in the sender's table.
+        newer: In the first request, the sender's records after ``since``. The snapshot includes the
+            receiver's records for the same seats, regardless of their age.
     """
 
     kind: ClassVar[Kind] = "table"
@@ -158,12 +157,12 @@ class TableChunkRequest:
 
 @fast_dataclass
 class TableChunkResponse:
-    """A piece of the sender's table, as it was at the first request of this transfer.
+    """A chunk of the snapshot that was taken at the transfer's first request.
 
     Attributes:
-        accepted: False if the transfer must begin again.
-        total: The records of the whole transfer.
-        lineage: The lineage of the table.
+        accepted: False if the transfer must be restarted.
+        total: The number of records in the snapshot.
+        lineage: The snapshot's lineage.
     """
 
     kind: ClassVar[Kind] = "table"
@@ -180,10 +179,10 @@ class TableChunkResponse:
 
 @fast_dataclass
 class HandoverRequest:
-    """Hand over the mastership (E6).
+    """Transfer leadership to the receiver (E6).
 
-    The sender has stopped serving and votes for the receiver in ``term``. The receiver has the same
-    table, of this ``lineage``, or refuses.
+    The sender has stopped serving, and votes for the receiver in ``term``. The receiver rejects the
+    request unless its table has caught up with ``lineage``.
     """
 
     kind: ClassVar[Kind] = "transfer"
@@ -195,7 +194,7 @@ class HandoverRequest:
 
 @fast_dataclass
 class HandoverResponse:
-    """``accepted``: the sender leads ``term``."""
+    """If ``accepted``, the sender has taken over as the leader of ``term``."""
 
     kind: ClassVar[Kind] = "transfer"
     sender: Role
@@ -215,16 +214,16 @@ Message = PeerRequest | PeerResponse
 
 
 def encode(message: Message) -> dict[str, object]:
-    """Return the message as JSON members; ``reply`` is true for a reply."""
-    members: dict[str, object] = {"reply": isinstance(message, PeerResponse)}
-    for name in _MEMBERS[type(message)]:
+    """Convert a message to a JSON object. The ``reply`` field marks a response."""
+    fields: dict[str, object] = {"reply": isinstance(message, PeerResponse)}
+    for name in _FIELD_READERS[type(message)]:
         value = getattr(message, name)
         write = _WRITERS.get(type(value))
-        members[name] = value if write is None else write(value)
-    return members
+        fields[name] = value if write is None else write(value)
+    return fields
 
 
-def _write_entries(entries: tuple[Any, ...]) -> list[object]:
+def _write_tuple(entries: tuple[Any, ...]) -> list[object]:
     if entries and isinstance(entries[0], Record):
         return records_to_json(entries)
     return [_WRITERS[type(entry)](entry) for entry in entries]
@@ -233,26 +232,26 @@ def _write_entries(entries: tuple[Any, ...]) -> list[object]:
 _WRITERS: dict[type, Callable[[Any], object]] = {
     Role: lambda role: role.value,
     RecordVersion: list,
-    tuple: _write_entries,
+    tuple: _write_tuple,
 }
-"""By the type of a value that JSON does not have."""
+"""Encoders for the types that JSON does not support."""
 
 
-def decode(kind: str, members: Mapping[str, object]) -> Message:
-    """Read a message of this kind. Unknown members are ignored.
+def decode(kind: str, fields: Mapping[str, object]) -> Message:
+    """Validate and decode a peer message from a JSON object, ignoring unknown fields.
 
     Raises:
-        ValueError: The kind is unknown, or a member is missing or has the wrong type.
+        ValueError: The kind is unknown, or a field is missing or has the wrong type.
     """
-    shape = _SHAPES.get((kind, json_fields.read_bool(members.get("reply"), "reply")))
-    if shape is None:
+    cls = _MESSAGE_CLASSES.get((kind, json_fields.read_bool(fields.get("reply"), "reply")))
+    if cls is None:
         raise json_fields.FieldError(f"Unknown kind of peer message: {kind!r:.40}.")
-    readers = _MEMBERS[shape]
-    return shape(**json_fields.read_members(members, "", readers=readers, needed=readers))
+    readers = _FIELD_READERS[cls]
+    return cls(**json_fields.read_members(fields, "", readers=readers, needed=readers))
 
 
-def _version(value: object, name: str) -> RecordVersion:
-    # Unpacking raises ValueError too, if there are not two numbers.
+def _read_version(value: object, name: str) -> RecordVersion:
+    # Unpacking also raises ValueError if the list has the wrong length.
     term, op = json_fields.read_list(value, name)
     return RecordVersion(json_fields.read_int(term, name), json_fields.read_int(op, name))
 
@@ -262,25 +261,25 @@ _READERS: dict[object, json_fields.Reader] = {
     int: json_fields.read_int,
     float: json_fields.read_number,
     bool: json_fields.read_bool,
-    RecordVersion: _version,
+    RecordVersion: _read_version,
     Role: lambda value, _name: Role(value),
     Role | None: lambda value, _name: None if value is None else Role(value),
     Lineage: lambda value, name: tuple(
-        [_version(entry, name) for entry in json_fields.read_list(value, name)]
+        [_read_version(entry, name) for entry in json_fields.read_list(value, name)]
     ),
     tuple[Role, ...]: lambda value, name: tuple(map(Role, json_fields.read_list(value, name))),
     tuple[Record, ...]: lambda value, name: records_from_json(json_fields.read_list(value, name)),
 }
-"""By the type of a member."""
+"""Validating decoders, by field type."""
 
-_SHAPES: dict[tuple[str, bool], type[Message]] = {
-    (shape.kind, union is PeerResponse): shape
+_MESSAGE_CLASSES: dict[tuple[str, bool], type[Message]] = {
+    (cls.kind, union is PeerResponse): cls
     for union in (PeerRequest, PeerResponse)
-    for shape in get_args(union)
+    for cls in get_args(union)
 }
-"""By kind, and whether it is a reply."""
+"""Message classes by (kind, is_response)."""
 
-_MEMBERS = {
-    shape: {name: _READERS[hint] for name, hint in get_type_hints(shape).items() if name != "kind"}
-    for shape in _SHAPES.values()
+_FIELD_READERS = {
+    cls: {name: _READERS[hint] for name, hint in get_type_hints(cls).items() if name != "kind"}
+    for cls in _MESSAGE_CLASSES.values()
 }

@@ -1,4 +1,4 @@
-"""Rebuild the seat table by applying the entries of its log in order (E7)."""
+"""Rebuilds the seat table by replaying its log (E7)."""
 
 from __future__ import annotations
 
@@ -10,48 +10,51 @@ LogEntry = AppendRecords | AppendPiece | AdoptPieces
 
 
 class TableLogReplayer:
-    """The state after the entries so far.
+    """Accumulates the table's state as log entries are applied.
 
     Attributes:
-        records: By seat or dead id.
-        lineage: The lineage of the table.
-        logged: The records of all entries.
+        records: The newest record of each seat and tombstone.
+        lineage: The table's lineage.
+        log_record_count: The number of records replayed, including superseded ones.
     """
 
     def __init__(self) -> None:
         self.records: dict[object, Record] = {}
         self.lineage: Lineage = ()
         self.log_record_count = 0
-        self._pieces: list[Record] = []
-        self._since: RecordVersion = INITIAL_VERSION
+        self._snapshot_records: list[Record] = []
+        self._snapshot_base: RecordVersion = INITIAL_VERSION
 
     def apply(self, entry: LogEntry) -> None:
-        """Continue with the next entry."""
+        """Replay one log entry. Snapshot chunks are buffered until their transfer completes."""
         self.log_record_count += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
         if isinstance(entry, AppendRecords):
             self.lineage = entry.lineage
-            self._put(entry.records)
+            self._merge(entry.records)
         elif isinstance(entry, AppendPiece):
-            if entry.since is not None:
-                self._pieces, self._since = [], entry.since
-            self._pieces += entry.records
+            if entry.since is not None:  # The first chunk of a new transfer.
+                self._snapshot_records = []
+                self._snapshot_base = entry.since
+            self._snapshot_records += entry.records
         else:
-            since = self._since
+            # The transfer completed. Roll back to its base version, and apply the snapshot.
+            base = self._snapshot_base
             self.records = {
-                key: record for key, record in self.records.items() if record.version <= since
+                key: record for key, record in self.records.items() if record.version <= base
             }
             self.lineage = entry.lineage
-            self._put(self._pieces)
-            self._pieces = []
+            self._merge(self._snapshot_records)
+            self._snapshot_records = []
 
-    def _put(self, records: tuple[Record, ...] | list[Record]) -> None:
-        known = self.records
+    def _merge(self, records: tuple[Record, ...] | list[Record]) -> None:
+        """Merge records into the table, keeping the newest version of each seat or tombstone."""
+        table = self.records
         for record in records:
             key = (
                 record.id
                 if isinstance(record, CheckoutTombstone)
                 else (record.feature, record.index)
             )
-            old = known.get(key)
-            if old is None or old.version < record.version:
-                known[key] = record
+            existing = table.get(key)
+            if existing is None or existing.version < record.version:
+                table[key] = record

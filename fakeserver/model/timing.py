@@ -1,4 +1,4 @@
-"""The heartbeat of a fake triad, and the ttl that fits it. All times in seconds."""
+"""Default timings of a fake triad, and TTL validation. Times are in seconds."""
 
 from __future__ import annotations
 
@@ -16,22 +16,23 @@ DEFAULT_HEARTBEAT_S = 0.1
 
 
 def default_ttl_s(heartbeat_s: float, interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S) -> float:
-    """The smallest ttl that outlives a failover, rounded up to whole milliseconds."""
+    """Return the shortest TTL that survives a failover, rounded up to whole milliseconds."""
     return math.ceil(min_ttl_for_failover_s(failover_s(heartbeat_s, interval_s)) * 1000) / 1000
 
 
 def check_ttl(
     ttl_s: float, heartbeat_s: float, interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S
 ) -> None:
-    """Raise ValueError, with the numbers, for a ttl that a failover can outlast."""
+    """Raise ValueError if the TTL is so short that leases could expire during a failover."""
     failover = failover_s(heartbeat_s, interval_s)
-    # One attempt at the old master, two probe periods, and the spread of renewals in time.
+    # A client's time to find the new master: one request timeout at the old master, two probe
+    # intervals, and renewal jitter.
     search_s = min(5.0, ttl_s / 12) + 2 * min(0.5, ttl_s / 24) + min(1.0, ttl_s / 12)
-    left_s = MIN_REMAINING_TTL_FRACTION * ttl_s
-    if left_s < failover + search_s:
+    remaining_s = MIN_REMAINING_TTL_FRACTION * ttl_s
+    if remaining_s < failover + search_s:
         raise ValueError(
             f"ttl_s={ttl_s:g} is too short for heartbeat_s={heartbeat_s:g}: a lease has"
-            f" {left_s:.3f} s left when its renewal fails, and finding the new master can take"
+            f" {remaining_s:.3f} s left when its renewal fails, and finding the new master can take"
             f" {failover + search_s:.3f} s (failover {failover:.3f} s, search {search_s:.3f} s)."
             f" Use at least ttl_s={default_ttl_s(heartbeat_s, interval_s):g}."
         )

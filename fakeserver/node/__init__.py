@@ -1,5 +1,11 @@
 """The node state machine, which turns events into effects without I/O.
 
-Belongs here: what joins `consensus` and `licensing` into one state machine.
-Does not: carrying out effects (`runtime`).
+It combines `fakeserver.consensus` with `palserver.licensing`. `fakeserver.runtime` does the I/O.
+
+Module map:
+
+    node              the state machine
+    pending           responses that are waiting for replication
+    inactive          the stand-in for a suspended node
+    expired_features  checkout denials for the ``expire`` fault
 """

@@ -1,4 +1,4 @@
-"""Deny the checkouts of features that the fault ``expire`` has declared expired."""
+"""Checkout denials for the ``expire`` fault."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from palserver.model.requests import Checkout
 
 
 class ExpiredFeatureCheckoutHandler(CheckoutHandler):
-    """Denies new checkouts of the ``expired`` features, whatever their license says."""
+    """Denies new checkouts of the ``expired`` features, regardless of the license's dates."""
 
     def __init__(self, state: MasterTermState, expired: frozenset[str]) -> None:
         super().__init__(state)

@@ -1,4 +1,4 @@
-"""Answer for a node that takes no part in its triad for now. Pure."""
+"""A stand-in state machine for a node that is suspended by a reset or a full disk."""
 
 from __future__ import annotations
 
@@ -11,30 +11,29 @@ from palserver.model.timing import NEVER
 
 
 class InactiveNode:
-    """Answers status requests, refuses everything else, and ignores the other nodes.
+    """Reports the node's last ``status`` without a quorum, and rejects all other requests.
 
-    ``status`` is the last status of the node; ``why`` is a sentence for clients (``retry_s``:
-    when to ask again).
+    Clients receive ``reason``, and are told to retry after ``retry_s`` seconds.
     """
 
-    def __init__(self, status: Mapping[str, object], why: str, *, retry_s: float) -> None:
+    def __init__(self, status: Mapping[str, object], reason: str, *, retry_s: float) -> None:
         self.wake_at = NEVER
         inactive = {"state": "no_quorum", "quorum": False, "master": None}
-        self._status = {**status, **inactive, "detail": why}
-        self._refusal = problem_response("no-quorum", why, master=None, retry_after_s=retry_s)
-        self._answers = status["seq"]
+        self._status = {**status, **inactive, "detail": reason}
+        self._rejection = problem_response("no-quorum", reason, master=None, retry_after_s=retry_s)
+        self._status_count = status["seq"]
 
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
-        """See ``Node.handle``."""
+        """Handle an event while suspended: report status, reject other requests, ignore peers."""
         match event:
             case ClientCall(request=Status()):
-                assert isinstance(self._answers, int)
-                self._answers += 1
-                body = self._status | {"seq": self._answers}
+                assert isinstance(self._status_count, int)
+                self._status_count += 1
+                body = self._status | {"seq": self._status_count}
                 return (events.Answer(token=event.token, status=200, body=body),)
             case ClientCall():
-                body = extract_node_info(self._status) | dict(self._refusal.body)
-                return (events.Answer(token=event.token, status=self._refusal.status, body=body),)
+                body = extract_node_info(self._status) | dict(self._rejection.body)
+                return (events.Answer(token=event.token, status=self._rejection.status, body=body),)
             case events.ClientCalls():
                 return tuple([effect for call in event.calls for effect in self.handle(call, now)])
             case events.Stop():
@@ -44,5 +43,5 @@ class InactiveNode:
 
 
 def extract_node_info(status: Mapping[str, object]) -> dict[str, object]:
-    """Return the part of a node's status that every reply contains."""
+    """Return the status fields that identify the node in every response."""
     return {name: status[name] for name in ("node", "role", "cluster", "term")}

@@ -1,7 +1,7 @@
-"""One node of the triad: `NodeStateMachine.handle` takes an event and returns the effects to execute.
+"""The state machine of one fake server, which connects consensus to the license service.
 
-`Replica` decides whether this node may serve, `LicenseService` serves, `LongPollQueue` and
-`UncommittedResponseQueue` hold the requests that wait. `NodeStateMachine` connects them and answers the clients.
+`Replica` decides whether the node may serve, and `LicenseService` handles the requests. Requests
+wait in `LongPollQueue` for a master, and responses in `UncommittedResponseQueue` for replication.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from fakeserver.consensus.replica import Replica
 from fakeserver.consensus.states import LEADER_STATES, ReplicaState
 from fakeserver.model import events
 from fakeserver.model.node_config import FakeNodeConfig
-from fakeserver.model.peer_messages import PeerResponse as PeerReplyMessage
+from fakeserver.model.peer_messages import PeerResponse
 from fakeserver.node.expired_features import ExpiredFeatureCheckoutHandler
 from fakeserver.node.pending import UncommittedResponseQueue
 from palclient.licenses.options.reader import OptionsFile
@@ -28,130 +28,129 @@ from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 
 LONG_POLL_BATCH_SIZE = 10
-"""Parked requests in one event. Each may renew a thousand leases, which takes a few ms."""
+"""Long polls served per event. Each may renew a thousand leases, which takes a few milliseconds."""
 
 
 class NodeStateMachine:
-    """A node as its driver sees it.
+    """Turns a node's events into effects for the driver to execute.
 
-    ``now`` and ``wake_at`` are readings of a monotonic clock, in seconds. No call blocks, draws a
-    random number or reads a clock.
+    ``now`` and ``wake_at`` are monotonic times in seconds. The state machine is deterministic: it
+    never blocks, reads a clock or uses randomness.
     """
 
     def __init__(self, config: FakeNodeConfig, disk: events.DiskImage, now: float) -> None:
+        """Restore a node from ``disk``. It serves no seats until it is elected master."""
         self.config = config
-        self.wake_at = now
+        self.wake_at = now  # When the next timer event is due.
         self._names = dict(zip(Role, config.triad, strict=True))
         self._node_info = {"node": self._names[config.role], "role": config.role.value}
         self._replica = Replica(config, disk, now)
-        self._service: LicenseService | None = None
-        self._long_polls = LongPollQueue()
+        self._service: LicenseService | None = None  # Set only while this node is master.
+        self._long_polls = LongPollQueue()  # Requests that are waiting for a master.
         self._uncommitted = UncommittedResponseQueue()
-        self._status_count = 0
-        # The highest term of a master that this node knew of, also from a third node.
-        self._known_term = 0
-        self._expired: frozenset[str] = frozenset()
-        self._rules = _option_rules(config, config.options)
-        self._forget_at = now
-        self._dead_s = timing.with_drift_margin_s(
+        self._status_count = 0  # The sequence number of status responses.
+        self._highest_master_term = 0  # Includes masters reported by a peer.
+        self._expired_features: frozenset[str] = frozenset()  # Set by fault injection.
+        self._rules = _build_rules(config, config.options)
+        # Tombstones keep delayed requests from reusing the IDs of finished checkouts.
+        self._next_prune_at = now
+        self._tombstone_lifetime_s = timing.with_drift_margin_s(
             max(config.ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S)
         )
 
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
-        """Handle an event.
+        """Process an event, and return the I/O effects for the caller to execute sequentially.
 
-        Args:
-            event: What happened.
-            now: The clock, read when the event is handled, not when it came. After a freeze the
-                node learns from it how late it is.
-
-        Returns:
-            The effects, to be executed in order, each to its end.
+        ``now`` must be the current time, not the event's arrival time, so that pauses are detected.
         """
         replica = self._replica
         if replica.state is ReplicaState.HALTED:
             return ()
-        is_due = now >= self.wake_at
-        if is_due:
-            # Before anything else: a master that was frozen must not act on a lease that has ended.
+        is_timer_due = now >= self.wake_at
+        if is_timer_due:
+            # Check this first, so that a master that was paused cannot act on an expired lease.
             replica.check_lease(now)
             self._close_service_if_deposed(now)
             if self._service:
-                self._expire(self._service, now)
+                self._expire_leases(self._service, now)
         self._dispatch(event, now)
-        # A request changes neither the state of the replica nor what is on two nodes.
-        if is_due or not isinstance(event, ClientCall | events.ClientCalls):
+        # Client requests change neither the consensus state nor the commit index.
+        if is_timer_due or not isinstance(event, ClientCall | events.ClientCalls):
             replica.run_timers(now)
-            clients_due = self._answer_waiting(now)
-            self.wake_at = min(replica.wake_at, clients_due)
+            next_client_deadline = self._process_pending_requests(now)
+            self.wake_at = min(replica.wake_at, next_client_deadline)
         if replica.replication is not None:
-            # After all writes: they travel in one message, after the effects that put them on this
-            # node's disk.
-            for other, message in replica.replication.collect_due_appends(now):
-                replica.effects.append(events.PeerSend(to=other, message=message))
-        # Last: what the node promised before it halts must be on disk.
+            # Replicate last, so that all new records share one message and are logged before it.
+            for peer, message in replica.replication.collect_due_appends(now):
+                replica.effects.append(events.PeerSend(to=peer, message=message))
+        # Halt only after all pending writes.
         effects = (*replica.effects, replica.halt) if replica.halt else tuple(replica.effects)
         replica.effects.clear()
         return effects
 
     def _dispatch(self, event: events.Event, now: float) -> None:
+        """Route an event to its handler."""
         match event:
             case ClientCall():
-                self._call(event, now)
+                self._handle_client_call(event, now)
             case events.ClientCalls():
                 for call in event.calls:
-                    self._call(call, now)
+                    self._handle_client_call(call, now)
             case events.ClientGone():
                 self._long_polls.discard(event.token)
                 self._uncommitted.mark_disconnected(event.token)
-            case events.PeerCall() if not isinstance(event.message, PeerReplyMessage):
-                reply = self._replica.handle_request(event.message, now)
-                self._replica.effects.append(events.PeerAnswer(token=event.token, message=reply))
-            case events.PeerReply() if isinstance(event.message, PeerReplyMessage):
+            case events.PeerCall() if not isinstance(event.message, PeerResponse):
+                response = self._replica.handle_request(event.message, now)
+                self._replica.effects.append(events.PeerAnswer(token=event.token, message=response))
+            case events.PeerReply() if isinstance(event.message, PeerResponse):
                 self._replica.handle_response(event.message, now)
             case events.Stop():
                 self._replica.stop(now)
             case events.Expired() | events.ReloadOptions() | events.ClockSet():
-                self._configure(event)
+                self._apply_config_change(event)
             case events.Tick():
                 pass
             case _:
-                raise ValueError(f"a peer's request came as a reply, or the reverse: {event}")
+                raise ValueError(f"peer message type does not match the event type: {event}")
 
     def is_settled(self, now: float) -> bool:
-        """Whether the node serves or knows the master, if nothing happened since the last event."""
-        return self._protocol_state(self._hint(now), now) in {"master", "standby"}
+        """Whether the node is master or standby, as of the last event."""
+        return self._protocol_state(self._master_hint(now), now) in {"master", "standby"}
 
     # --- clients ----------------------------------------------------------------------------------
 
-    def _call(self, call: ClientCall, now: float) -> None:
+    def _handle_client_call(self, call: ClientCall, now: float) -> None:
+        """Serve a client's request as master. Otherwise, reject it or hold it as a long poll.
+
+        Status requests get an immediate response in every state.
+        """
         if isinstance(call.request, Status):
             self._status_count += 1
-            self._answer(call.token, ApiResponse(status=200, body=self._status(now)))
+            self._respond(call.token, ApiResponse(status=200, body=self._build_status(now)))
         elif self._service and self._replica.state is ReplicaState.SERVING:
             if self._long_polls.requests:
-                self._queue_behind_parked(call, now)
+                self._queue_behind_long_polls(call, now)
             else:
                 self._serve(self._service, call, received_at=now, now=now)
-        elif refused := self._long_polls.enqueue_or_reject(call, self._hint(now), now):
-            self._answer(call.token, refused)
+        elif rejection := self._long_polls.enqueue_or_reject(call, self._master_hint(now), now):
+            self._respond(call.token, rejection)
         else:
             self.wake_at = min(self.wake_at, self._long_polls.next_deadline)
 
-    def _queue_behind_parked(self, call: ClientCall, now: float) -> None:
-        """Queue a new request until this new master has served the parked ones."""
+    def _queue_behind_long_polls(self, call: ClientCall, now: float) -> None:
+        """Queue a request behind those that waited for this master, to preserve their order."""
         request = LongPollRequest(call=call, received_at=now, deadline=now + call.park_s)
-        if refused := self._long_polls.enqueue(request, retry_s=self.config.heartbeat_s):
-            self._answer(call.token, refused)
+        if rejection := self._long_polls.enqueue(request, retry_s=self.config.heartbeat_s):
+            self._respond(call.token, rejection)
 
     def _serve(
         self, service: LicenseService, call: ClientCall, *, received_at: float, now: float
     ) -> None:
-        """Decide and write now. The reply leaves when a second node has its records (E4)."""
+        """Execute a client's request, holding the response until its writes are replicated."""
         if len(self._uncommitted.waiting) >= MAX_LONG_POLLS:
-            detail = f"{MAX_LONG_POLLS} requests wait for a second node already."
+            detail = f"{MAX_LONG_POLLS} requests are already waiting for replication."
             retry_after_s = self.config.heartbeat_s
-            self._answer(
+            self._respond(
                 call.token, problem_response("overloaded", detail, retry_after_s=retry_after_s)
             )
             return
@@ -159,77 +158,77 @@ class NodeStateMachine:
         self.wake_at = min(self.wake_at, service.next_expiry)
         replication = self._replica.replication
         if replication is not None and decision.required_write <= replication.committed:
-            self._log(decision.usage_events)
-            self._answer(call.token, decision.response)
+            self._log_usage(decision.usage_events)
+            self._respond(call.token, decision.response)
         else:
             # The next heartbeat is due before this deadline, so `wake_at` need not change.
             self._uncommitted.add(call.token, decision, now + self._replica.failover_s)
         if decision.records:
             self._replica.write(decision.records, now)
 
-    def _answer_waiting(self, now: float) -> float:
-        """Answer the requests that waited for what this event changed, and drop old dead ids.
+    def _process_pending_requests(self, now: float) -> float:
+        """Respond to waiting requests after a consensus change, and prune old tombstones.
 
         Returns:
-            When the next request, or the next lease, will have waited for too long.
+            When to run again: the next request timeout or lease expiry.
         """
         self._close_service_if_deposed(now)
         if self._service:
-            self._answer_confirmed()
+            self._respond_to_committed()
             for token in self._uncommitted.pop_timed_out(now):
-                detail = "No second node confirmed in time; ask again."
-                refused = problem_response(
+                detail = "Replication timed out. Retry the request."
+                rejection = problem_response(
                     "electing", detail, retry_after_s=self.config.heartbeat_s
                 )
-                self._answer(token, _unconfirmed(refused))
-        # After the confirmed replies: a master hands over only when it owes no answer.
-        unanswered = len(self._uncommitted.waiting)
+                self._respond(token, _unconfirmed(rejection))
+        # Check this after responding, because a handover waits for all pending responses.
+        pending_count = len(self._uncommitted.waiting)
         is_draining = self._replica.state is ReplicaState.DRAINING
-        if is_draining and self._replica.finish_drain(now, pending_responses=unanswered):
+        if is_draining and self._replica.finish_drain(now, pending_responses=pending_count):
             self._replica.run_timers(now)
             self._close_service_if_deposed(now)
         if self._service is None and self._replica.state is ReplicaState.SERVING:
             self._open_service(now)
         if self._long_polls.requests:
-            self._answer_parked(now)
-        if now >= self._forget_at:
-            self._forget_at = now + self.config.heartbeat_s
-            self._replica.durable.table.prune_tombstones(before=now - self._dead_s)
-        due = min(self._long_polls.next_deadline, self._uncommitted.next_deadline)
+            self._process_long_polls(now)
+        if now >= self._next_prune_at:
+            self._next_prune_at = now + self.config.heartbeat_s
+            self._replica.durable.table.prune_tombstones(before=now - self._tombstone_lifetime_s)
+        deadline = min(self._long_polls.next_deadline, self._uncommitted.next_deadline)
         if self._service is None or self._replica.state is not ReplicaState.SERVING:
-            return due
-        return now if self._long_polls.requests else min(due, self._service.next_expiry)
+            return deadline
+        return now if self._long_polls.requests else min(deadline, self._service.next_expiry)
 
-    def _answer_confirmed(self) -> None:
+    def _respond_to_committed(self) -> None:
         replication = self._replica.replication
         if replication is None:
             return
         for token, decision in self._uncommitted.pop_committed(replication.committed):
-            self._log(decision.usage_events)
+            self._log_usage(decision.usage_events)
             if token is not None:
-                self._answer(token, decision.response)
+                self._respond(token, decision.response)
 
-    def _answer_parked(self, now: float) -> None:
-        """Serve the oldest parked requests, or answer those whose wait is over."""
+    def _process_long_polls(self, now: float) -> None:
+        """Serve the requests that are waiting for a master, or redirect or fail them when due."""
         if self._service and self._replica.state is ReplicaState.SERVING:
-            # Not all of them in one event, or the next heartbeat would be late.
-            for parked in self._long_polls.pop_oldest(LONG_POLL_BATCH_SIZE):
-                self._serve(self._service, parked.call, received_at=parked.received_at, now=now)
+            # Limit the batch, so that the next heartbeat is not delayed.
+            for request in self._long_polls.pop_oldest(LONG_POLL_BATCH_SIZE):
+                self._serve(self._service, request.call, received_at=request.received_at, now=now)
             return
-        hint = self._hint(now)
+        hint = self._master_hint(now)
         if self._replica.state is ReplicaState.HALTED:
-            for parked in self._long_polls.pop_oldest():
-                self._answer(parked.call.token, hint.no_master_response())
-        for token, reply in self._long_polls.pop_finished(hint, now):
-            self._answer(token, reply)
+            for request in self._long_polls.pop_oldest():
+                self._respond(request.call.token, hint.no_master_response())
+        for token, response in self._long_polls.pop_finished(hint, now):
+            self._respond(token, response)
 
     # --- the license service ----------------------------------------------------------------------
 
     def _open_service(self, now: float) -> None:
-        """Start serving."""
+        """Create the license service for this master's term, and log that it is serving."""
         replica = self._replica
         if replica.replication is None:
-            raise ValueError("only a leading node serves")
+            raise ValueError("only the master can serve")
         self._service = LicenseService(
             self.config,
             replica.durable.table,
@@ -238,28 +237,31 @@ class NodeStateMachine:
             now=now,
             rules=self._rules,
         )
+        # This handler also denies features that a test has marked as expired.
         self._service.checkout_handler = ExpiredFeatureCheckoutHandler(
-            self._service.state, self._expired
+            self._service.state, self._expired_features
         )
         replica.effects.append(
-            self._report({"event": "CONNECTED", "master": self.config.role.value})
+            self._build_report_line({"event": "CONNECTED", "master": self.config.role.value})
         )
 
     def _close_service_if_deposed(self, now: float) -> None:
-        """Stop serving when the term that the service was made for is over."""
+        """Discard the license service when its term is over, and fail uncommitted requests."""
         if self._service is None or self._service.state.write_log is self._replica.replication:
             return
         self._service = None
         # Never report success: the next master may not have these records (G4).
         for token in self._uncommitted.pop_all():
-            self._answer(token, _unconfirmed(self._hint(now).redirect_or_reject()))
+            self._respond(token, _unconfirmed(self._master_hint(now).redirect_or_reject()))
 
-    def _configure(self, event: events.Expired | events.ReloadOptions | events.ClockSet) -> None:
-        """Apply a change of the options file, the date, or the features declared expired."""
+    def _apply_config_change(
+        self, event: events.Expired | events.ReloadOptions | events.ClockSet
+    ) -> None:
+        """Apply new options, a wall clock change or a simulated expiry, even while serving."""
         if isinstance(event, events.Expired):
-            self._expired = event.features
+            self._expired_features = event.features
         elif isinstance(event, events.ReloadOptions):
-            self._rules = _option_rules(self.config, event.options)
+            self._rules = _build_rules(self.config, event.options)
             self._replica.configuration = digest_configuration(self.config, event.options)
         else:
             self.config = replace(self.config, wall_epoch_s=event.wall_epoch_s)
@@ -267,49 +269,56 @@ class NodeStateMachine:
             state = self._service.state
             state.config = self.config
             state.rules = self._rules
-            self._service.checkout_handler = ExpiredFeatureCheckoutHandler(state, self._expired)
+            self._service.checkout_handler = ExpiredFeatureCheckoutHandler(
+                state, self._expired_features
+            )
 
-    def _expire(self, service: LicenseService, now: float) -> None:
-        """Free expired leases. A draining node writes nothing more, or draining might not end."""
+    def _expire_leases(self, service: LicenseService, now: float) -> None:
+        """Release the seats of expired leases, and log them.
+
+        This is skipped during a handover, where new writes could keep the successor from catching
+        up.
+        """
         if now < service.next_expiry or self._replica.state is not ReplicaState.SERVING:
             return
-        records, usage = service.expire(now)
+        records, usage_events = service.expire(now)
         if records:
             self._replica.write(records, now)
-            self._log(usage)
+            self._log_usage(usage_events)
             self._replica.effects.append(
                 events.JournalLine(name="expired", facts={"seats": len(records)})
             )
 
-    def _log(self, usage: Iterable[UsageEvent]) -> None:
-        for event in usage:
+    def _log_usage(self, usage_events: Iterable[UsageEvent]) -> None:
+        for event in usage_events:
             line = events.DebugLine(text=event.text)
-            self._replica.effects += [line, self._report(_report_members(event))]
+            self._replica.effects += [line, self._build_report_line(_build_report_fields(event))]
 
-    def _report(self, members: Mapping[str, object]) -> events.ReportLine:
-        about = {**self._node_info, "term": self._replica.ballot.term, **members}
-        return events.ReportLine(members=about)
+    def _build_report_line(self, fields: Mapping[str, object]) -> events.ReportLine:
+        record = {**self._node_info, "term": self._replica.ballot.term, **fields}
+        return events.ReportLine(members=record)
 
-    # --- replies ----------------------------------------------------------------------------------
+    # --- responses --------------------------------------------------------------------------------
 
-    def _answer(self, token: int, reply: ApiResponse) -> None:
-        """Answer a client. Every reply names the node, its role, its cluster and a term."""
+    def _respond(self, token: int, response: ApiResponse) -> None:
+        """Queue a response to the request ``token``, adding the node's identity and term."""
         ballot = self._replica.ballot
-        # With a hint comes the term of the master that it names, if that is newer.
+        # A follower redirects clients to the master, so it reports that term if it is newer.
         is_leading = self._replica.state in LEADER_STATES
         body = {
             **self._node_info,
             "cluster": ballot.cluster,
-            "term": ballot.term if is_leading else max(ballot.term, self._known_term),
-            **reply.body,
+            "term": ballot.term if is_leading else max(ballot.term, self._highest_master_term),
+            **response.body,
         }
-        self._replica.effects.append(events.Answer(token=token, status=reply.status, body=body))
+        self._replica.effects.append(events.Answer(token=token, status=response.status, body=body))
 
-    def _hint(self, now: float) -> MasterHint:
+    def _master_hint(self, now: float) -> MasterHint:
+        """Return what this node knows about the master, for redirecting clients to it."""
         detector = self._replica.detector
         known = detector.known_master(now)
         if known:
-            self._known_term = max(self._known_term, known.term)
+            self._highest_master_term = max(self._highest_master_term, known.term)
         return MasterHint(
             master=known.master if known else None,
             master_term=known.term if known else 0,
@@ -317,15 +326,16 @@ class NodeStateMachine:
             retry_s=self.config.heartbeat_s,
         )
 
-    def _status(self, now: float) -> dict[str, object]:
-        hint = self._hint(now)
+    def _build_status(self, now: float) -> dict[str, object]:
+        """Build the body of the ``/v1/status`` response."""
+        hint = self._master_hint(now)
         is_serving = self._replica.state is ReplicaState.SERVING
         master = self.config.role if is_serving else hint.master
         return {
             "state": self._protocol_state(hint, now),
             "quorum": hint.quorum,
             "master": master.value if master else None,
-            "incarnation": self._replica.ballot.incarnation,
+            "incarnation": self._replica.ballot.incarnation,  # Counts restarts.
             "seq": self._status_count,
             "triad": list(self.config.triad),
             "primary_is_master": self.config.primary_is_master,
@@ -339,7 +349,7 @@ class NodeStateMachine:
         }
 
     def _protocol_state(self, hint: MasterHint, now: float) -> str:
-        """The ``state`` of the protocol's status reply (T9)."""
+        """Map the consensus state to the ``state`` field that clients see in a status response."""
         if self._replica.state is ReplicaState.SERVING:
             return "master"
         if self._replica.state in LEADER_STATES:
@@ -351,24 +361,22 @@ class NodeStateMachine:
         return "standby" if hint.master else "electing"
 
 
-def _unconfirmed(refused: ApiResponse) -> ApiResponse:
-    """Mark a refusal of a request that was written here.
+def _unconfirmed(rejection: ApiResponse) -> ApiResponse:
+    """Mark a failure as indeterminate, because the request was already written locally.
 
-    The next master may find it in its table, so the client must not assume it had no effect.
+    The next master may have the write, so the client must not assume that it had no effect.
     """
-    return ApiResponse(status=refused.status, body={**refused.body, "may_have_acted": True})
+    return ApiResponse(status=rejection.status, body={**rejection.body, "may_have_acted": True})
 
 
-def _option_rules(config: FakeNodeConfig, options: OptionsFile | None) -> OptionRules | None:
+def _build_rules(config: FakeNodeConfig, options: OptionsFile | None) -> OptionRules | None:
     if options is None:
         return None
-    # A node without an options file does not load this.
-
     return build_option_rules(options, config.lines)
 
 
-def _report_members(event: UsageEvent) -> Mapping[str, object]:
-    """The members of the report log's line."""
+def _build_report_fields(event: UsageEvent) -> Mapping[str, object]:
+    """Convert a usage event, such as a checkout or denial, to the report log's JSON fields."""
     reason = {"reason": event.reason} if event.reason else {}
     return {
         "event": event.kind,

@@ -1,4 +1,4 @@
-"""Authenticate a running node: build its guard and its TLS contexts from its credentials."""
+"""Builds a node's request guard and TLS contexts from its credentials."""
 
 from __future__ import annotations
 
@@ -16,95 +16,117 @@ from palclient.text.lexical import normalize_host
 from palclient.text.pem import load_ca_file
 from palserver.wire.guard import ResponseSigner, hash_access_key
 
-# Otherwise OpenSSL asks for it on the terminal, and a service waits forever.
+# Without an explicit password, OpenSSL prompts on the terminal, which would hang a service.
 NO_PASSWORD = ""
-HANDSHAKE_TURNS = 3
+HANDSHAKE_ROUNDS = 3
 
 
-def fault_credential_path(settings: NodeSettings, change: Signing | Tls) -> Path:
-    """Return where the owner of the triad puts the license or certificate that a fault needs."""
-    return Path(f"{settings.folder}-{sha256(repr(change).encode()).hexdigest()[:16]}")
+def fault_credential_path(settings: NodeSettings, override: Signing | Tls) -> Path:
+    """Return where the parent process stores the license or certificate that a fault needs."""
+    return Path(f"{settings.folder}-{sha256(repr(override).encode()).hexdigest()[:16]}")
 
 
 def build_guard(settings: NodeSettings, signing: Signing | None = None) -> NodeRequestGuard:
-    """Return what the node's HTTP server checks and signs. A fault can pass ``signing``."""
-    own, signer = settings.credentials, _signer(settings, signing or Signing())
+    """Build the guard that authenticates a node's requests and signs its responses.
+
+    Fault injection passes ``signing`` to produce invalid signatures.
+    """
+    credentials = settings.credentials
+    signer = _build_signer(settings, signing or Signing())
     hosts = frozenset([normalize_host(host) for host, _ in settings.triad])
-    peers = hosts if own.ca_file and not own.secret else ()
-    names = hosts.union(normalize_host(name) for name in settings.names)
-    keys = [hash_access_key(own.access_key.encode())] if own.access_key else []
+    # Without a shared secret, peers authenticate with mutual TLS.
+    mtls_hosts = hosts if credentials.ca_file and not credentials.secret else ()
+    allowed_hosts = hosts.union(normalize_host(name) for name in settings.names)
+    key_hashes = (
+        [hash_access_key(credentials.access_key.encode())] if credentials.access_key else []
+    )
     return NodeRequestGuard(
-        secret=own.secret, peers=peers, names=names, signer=signer, access_keys=keys
+        secret=credentials.secret,
+        peers=mtls_hosts,
+        names=allowed_hosts,
+        signer=signer,
+        access_keys=key_hashes,
     )
 
 
-def _signer(settings: NodeSettings, signing: Signing) -> ResponseSigner | None:
-    own = settings.credentials
-    if not own.signing_key or not signing.is_enabled:
+def _build_signer(settings: NodeSettings, signing: Signing) -> ResponseSigner | None:
+    credentials = settings.credentials
+    if not credentials.signing_key or not signing.is_enabled:
         return None
-    text = own.license_text
+    license_text = credentials.license_text
     if signing.license_expiry:
-        text = fault_credential_path(settings, signing).read_text("utf-8")
-    return create_signer(signing.key or own.signing_key, text, signing.subject)
+        license_text = fault_credential_path(settings, signing).read_text("utf-8")
+    return create_signer(signing.key or credentials.signing_key, license_text, signing.subject)
 
 
 def create_server_tls_context(
     settings: NodeSettings, tls: Tls | None = None
 ) -> ssl.SSLContext | None:
-    """Return the server's TLS context, or None for plain HTTP. A fault can pass ``tls``."""
-    own = settings.credentials
-    if not own.certificate or (tls and not tls.is_enabled):
+    """Create the server's TLS context, or return None for plain HTTP.
+
+    Fault injection passes ``tls`` to disable TLS or substitute an invalid certificate.
+    """
+    credentials = settings.credentials
+    if not credentials.certificate or (tls and not tls.is_enabled):
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    certificate = fault_credential_path(settings, tls) if tls else own.certificate
-    context.load_cert_chain(certificate, own.key_file or None, NO_PASSWORD)
-    if own.ca_file and not own.secret:
-        # Clients need no certificate; the other nodes authenticate with theirs.
+    certificate = fault_credential_path(settings, tls) if tls else credentials.certificate
+    context.load_cert_chain(certificate, credentials.key_file or None, NO_PASSWORD)
+    if credentials.ca_file and not credentials.secret:
+        # Peers authenticate with a certificate, but clients do not need one.
         context.verify_mode = ssl.CERT_OPTIONAL
-        load_ca_file(own.ca_file, context.load_verify_locations)
+        load_ca_file(credentials.ca_file, context.load_verify_locations)
     return context
 
 
 def create_peer_tls_context(settings: NodeSettings) -> ssl.SSLContext | None:
-    """Return the TLS context for the connections to other nodes."""
-    own = settings.credentials
-    if not own.certificate:
+    """Create the TLS context for connections to peers, or return None for plain HTTP."""
+    credentials = settings.credentials
+    if not credentials.certificate:
         return None
-    create = ssl.create_default_context
-    context = load_ca_file(own.ca_file, create) if own.ca_file else create()
-    context.load_cert_chain(own.certificate, own.key_file or None, NO_PASSWORD)
+    create_context = ssl.create_default_context
+    context = (
+        load_ca_file(credentials.ca_file, create_context)
+        if credentials.ca_file
+        else create_context()
+    )
+    context.load_cert_chain(credentials.certificate, credentials.key_file or None, NO_PASSWORD)
     return context
 
 
 def check_certificate(settings: NodeSettings) -> None:
-    """Raise FakeTriadError if the other nodes would not accept the certificate of this one.
+    """Raise FakeTriadError if the peers would reject this node's certificate.
 
-    The node performs a handshake with itself, so the error appears before the others are started.
+    An in-memory handshake with itself reveals the problem before the peers are started.
     """
-    own, host = settings.credentials, settings.address[0]
+    credentials = settings.credentials
+    host = settings.address[0]
     try:
-        server, peer = create_server_tls_context(settings), create_peer_tls_context(settings)
+        server = create_server_tls_context(settings)
+        peer = create_peer_tls_context(settings)
         if server is None or peer is None:
             return
-        to_server, to_peer = ssl.MemoryBIO(), ssl.MemoryBIO()
-        ends = (
+        to_server = ssl.MemoryBIO()
+        to_peer = ssl.MemoryBIO()
+        endpoints = (
             peer.wrap_bio(to_peer, to_server, server_hostname=host),
             server.wrap_bio(to_server, to_peer, server_side=True),
         )
-        for end in ends * HANDSHAKE_TURNS:
+        for endpoint in endpoints * HANDSHAKE_ROUNDS:
             with suppress(ssl.SSLWantReadError):
-                end.do_handshake()
+                endpoint.do_handshake()
     except ssl.SSLCertVerificationError as error:
         raise FakeTriadError(
-            f"{own.certificate}: the other servers would not accept this certificate:"
-            f" {error.verify_message.rstrip('.')}. It must be for {host}, for servers and for"
-            f" clients, and from the authority in {own.ca_file}."
+            f"The other servers would reject the certificate {credentials.certificate}:"
+            f" {error.verify_message.rstrip('.')}. It must be valid for {host}, allow both server"
+            f" and client authentication, and be issued by the CA in {credentials.ca_file}."
         ) from error
     except ConfigError as error:
         raise FakeTriadError(str(error)) from error
     except OSError as error:
         raise FakeTriadError(
-            f"TLS cannot use {own.certificate}, {own.key_file or 'the private key in it'} and"
-            f" {own.ca_file} ({error.strerror or error}). They must be PEM files, and the key that"
-            " of the certificate, without a password."
+            f"Cannot load the TLS certificate {credentials.certificate},"
+            f" {credentials.key_file or 'its private key'} or {credentials.ca_file}:"
+            f" {error.strerror or error}. The files must be in PEM format, and the key must be"
+            " unencrypted and match the certificate."
         ) from error

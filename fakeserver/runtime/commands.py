@@ -1,7 +1,7 @@
-"""Commands from the owner of a triad to one node: play a fault, heal, reset, report status.
+"""Control commands from `FakeTriad` to a node: inject or heal a fault, reset, query status.
 
-A command is a line of JSON on the pipe from the parent process, and so is its reply. Only the
-parent can write to the pipe. A command has taken effect when its reply is sent.
+Commands and responses are JSON lines on a pipe that only the parent process can write to. A command
+has taken effect by the time its response is sent.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ class NodeCommandHandler:
     """Executes commands for one node, one at a time, on the node's event loop."""
 
     def __init__(self, server: HttpServer, runtime: NodeRuntime) -> None:
+        """Set up command handling and fault injection for a running node."""
         self._runtime = runtime
         self._server = server
-        self._faulty_credentials: tuple[Signing | None, Tls | None] = (None, None)
+        self._credential_overrides: tuple[Signing | None, Tls | None] = (None, None)
         self.driver = runtime.driver
         self.injector = FaultInjector(
             server,
@@ -39,29 +40,29 @@ class NodeCommandHandler:
             set_disk_full=runtime.set_disk_full,
             set_credentials=self._set_credentials,
         )
-        self._lock = asyncio.Lock()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._lock = asyncio.Lock()  # Commands run one at a time.
+        self._tasks: set[asyncio.Task[None]] = set()  # Keeps running tasks from being collected.
 
     def _set_credentials(self, signing: Signing | None, tls: Tls | None) -> None:
-        """Change signatures and TLS as the active faults require (F)."""
-        if (signing, tls) == self._faulty_credentials:
+        """Apply the signing and TLS overrides of the active faults."""
+        if (signing, tls) == self._credential_overrides:
             return
-        self._faulty_credentials = (signing, tls)
+        self._credential_overrides = (signing, tls)
         settings = self._runtime.settings
         self._server.guard = build_guard(settings, signing)
         self._server.tls = create_server_tls_context(settings, tls)
         self._server.close_idle()
 
     def submit(self, line: str, send: Callable[[str], object]) -> None:
-        """Execute a command, and pass the reply to ``send``. ``stop`` has no reply."""
+        """Schedule a command, and pass its response to ``send``. ``stop`` has no response."""
         if line == STOP_COMMAND:
             self.driver.stop()
             return
-        task = asyncio.create_task(self._answer(line, send), name="command")
+        task = asyncio.create_task(self._execute_and_respond(line, send), name="command")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, line: str, send: Callable[[str], object]) -> None:
+    async def _execute_and_respond(self, line: str, send: Callable[[str], object]) -> None:
         command = json.loads(line)
         try:
             result = await self.execute(command)
@@ -70,12 +71,12 @@ class NodeCommandHandler:
         send(json.dumps({"number": command["number"], **result}))
 
     async def execute(self, command: Mapping[str, Any]) -> dict[str, object]:
-        """Execute one command, and return the members of its reply.
+        """Execute a control command from the test harness, and return its JSON response.
 
         Raises:
-            ValueError: an argument is invalid.
-            NotImplementedError: the fault is not supported here.
-            OSError: the system refused.
+            ValueError: An argument is invalid.
+            NotImplementedError: The fault is not supported here.
+            OSError: A system call failed.
         """
         async with self._lock:
             match command["command"]:
@@ -86,51 +87,51 @@ class NodeCommandHandler:
                 case "reload_options":
                     self._runtime.reload_options()
                 case "look":
-                    return {"body": await self._look(command["path"])}
-                case "suspend":  # first half of a reset
+                    return {"body": await self._query_node(command["path"])}
+                case "suspend":  # Phase 1 of a cluster reset.
                     await self.injector.reset()
                     self._runtime.suspend("The triad is being reset.")
                     return {"term": self._runtime.disk.term}
-                case "reset":  # second half: restart in a term above all earlier ones
+                case "reset":  # Phase 2: restart in a term higher than any node's.
                     self._runtime.restart(command["term"], vote_delay_s=command["vote_delay_s"])
-                case "settle":
+                case "settle":  # Wait until the node is master or standby.
                     return {"settled": await self._settle(float(command["limit_s"]))}
                 case unknown:
-                    raise ValueError(f"There is no command {unknown!r:.60}.")
+                    raise ValueError(f"Unknown command {unknown!r:.60}.")
             return {}
 
-    async def _look(self, path: str) -> dict[str, object] | None:
-        """Return the node's own answer to a GET, without the effect of faults."""
+    async def _query_node(self, path: str) -> dict[str, object] | None:
+        """Return the response body for ``GET path``, bypassing any injected faults."""
         try:
             call = codec.decode_request(method="GET", path=path, headers=(), body=b"")
-        except codec.Refused as refused:  # as for a client
-            return self.driver.node_info() | refused.body()
-        # Only the owner of the triad sees the ids of checkouts.
+        except codec.Refused as error:  # Return the error that a client would get.
+            return self.driver.node_info() | error.body()
+        # Unlike clients, the test harness may see checkout IDs.
         request = call.request
         if isinstance(request, Usage):
             request = replace(request, shows_ids=True)
-        answer = await self.driver.execute_request(request)
-        return None if answer is None else dict(answer.body)
+        response = await self.driver.execute_request(request)
+        return None if response is None else dict(response.body)
 
-    async def _settle(self, limit_s: float) -> bool:
-        """Return whether the node serves or follows within ``limit_s`` seconds."""
+    async def _settle(self, timeout_s: float) -> bool:
+        """Wait until the node has settled as master or standby. Return False on timeout or halt."""
         changed = asyncio.Event()
 
         def is_settled() -> bool:
             return self._runtime.node.is_settled(self.driver.clock.now_s())
 
-        def check() -> None:  # called after each event, so it must be cheap
+        def on_event() -> None:  # Runs after every event, so it must be cheap.
             if self.driver.has_halted or is_settled():
                 changed.set()
 
-        self.driver.on_event_handled = check
+        self.driver.on_event_handled = on_event
         try:
-            async with asyncio.timeout(limit_s):
-                # Its status is what counts. The cheap local check comes first.
+            async with asyncio.timeout(timeout_s):
+                # The status is authoritative, but run the cheaper check first.
                 while not (is_settled() and self.driver.status()["state"] in {"master", "standby"}):
-                    changed.clear()  # set by the last check
+                    changed.clear()  # The status query may have set it.
                     await changed.wait()
-        except (TimeoutError, codec.Refused):  # or the node ended
+        except (TimeoutError, codec.Refused):  # `Refused` means that the node has halted.
             return False
         finally:
             self.driver.on_event_handled = None

@@ -1,4 +1,4 @@
-"""Compact the log of the seat table while the node serves."""
+"""Background compaction of the table log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from fakeserver.model import events
 from fakeserver.runtime.storage import NodeStorage
 
 STEP_INTERVAL_S = 0.005
-"""The pause between two steps of a log compaction, so that requests and heartbeats are not late."""
+"""The pause between compaction steps, so that requests and heartbeats are not delayed."""
 
 log = logging.getLogger("fakeserver")
 
@@ -19,37 +19,39 @@ class LogCompactor:
 
     def __init__(self, disk: NodeStorage) -> None:
         self._disk = disk
-        self._copying: asyncio.TimerHandle | None = None
+        self._next_step: asyncio.TimerHandle | None = None
 
     def start(self, effect: events.CompactLog) -> None:
-        """Begin to replace the log by these records."""
+        """Start a compaction, unless one is already running."""
         if self._disk.table.start_compaction(effect.records, effect.lineage):
-            self._copy_some()
+            self._run_step()
 
     def cancel(self) -> None:
-        """Take no further step."""
-        if self._copying is not None:
-            self._copying.cancel()
+        """Cancel the next step."""
+        if self._next_step is not None:
+            self._next_step.cancel()
 
-    def _copy_some(self) -> None:
+    def _run_step(self) -> None:
+        """Copy one batch to the compacted log, then schedule the next one or the final fsync."""
         loop = asyncio.get_running_loop()
         try:
             if self._disk.table.copy_next_batch():
-                self._copying = loop.call_later(STEP_INTERVAL_S, self._copy_some)
+                self._next_step = loop.call_later(STEP_INTERVAL_S, self._run_step)
             else:
                 flushed = loop.run_in_executor(None, self._disk.table.flush_copy)
-                flushed.add_done_callback(self._end_copy)
+                flushed.add_done_callback(self._finish)
         except OSError as error:
-            self._drop_copy(error)
+            self._abort(error)
 
-    def _end_copy(self, flushed: asyncio.Future[None]) -> None:
+    def _finish(self, flushed: asyncio.Future[None]) -> None:
         try:
             flushed.result()
             self._disk.table.finish_compaction()
         except OSError as error:
-            self._drop_copy(error)
+            self._abort(error)
 
-    def _drop_copy(self, error: OSError) -> None:
-        # Not fatal: the log only stays longer. If it cannot be written either, the node notices.
-        log.warning("the log of the seat table cannot be compacted: %s", error)
+    def _abort(self, error: OSError) -> None:
+        # This is not fatal, as the existing log is intact. Failures to write it are handled
+        # separately.
+        log.warning("failed to compact the seat table log: %s", error)
         self._disk.table.abort_compaction()

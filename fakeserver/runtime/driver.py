@@ -1,8 +1,7 @@
-"""Drive one node: pass events to it, and execute the effects that it returns.
+"""The I/O driver that feeds events to a node's state machine and executes its effects.
 
-Contains no policy. ``NodeDriver`` passes every event to the node with a fresh reading of the clock,
-and executes the effects in order. After a freeze, the event loop delivers old events first. The
-fresh reading shows the node how late they are.
+The clock is read when an event is handled, not when it arrives. After the process is paused, the
+event loop delivers old events first, and the node needs the current time to detect that.
 """
 
 from __future__ import annotations
@@ -34,50 +33,50 @@ from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, RecordVersion
 from palserver.wire import codec
 
-MAX_SLEEP_S = 1.0  # the loop's timers do not count the time the machine sleeps
-MAX_WALL_CLOCK_ERROR_S = 0.1  # the largest error of the dates that the node writes
+MAX_SLEEP_S = 1.0  # The loop's timers do not count time spent suspended.
+MAX_WALL_CLOCK_ERROR_S = 0.1  # The maximum error of the timestamps that the node writes.
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 REDUNDANT_ACK_DELAY_S = 0.005
-"""How long the tertiary's acknowledgement waits if it is the second one.
+"""How long to delay the tertiary's acknowledgment of an operation that is already committed.
 
-No client needs it, and the tertiary gets the operations of this time in one message.
+No client is waiting for it, and the delay batches the next operations into one message.
 """
 
 LOGGING_EFFECTS = frozenset({events.DebugLine, events.ReportLine, events.JournalLine})
 OUTBOUND_EFFECTS = frozenset({events.Answer, events.PeerAnswer, events.PeerSend, events.Halt})
-"""Effects that others notice. They follow all writes, so that the writes can be combined."""
+"""Externally visible effects. They run after all writes, so that the writes can be batched."""
 
 log = logging.getLogger("fakeserver")
 
 
 class StateMachine(Protocol):
-    """Decides for a ``NodeDriver``: a ``Node``, or a replacement in tests."""
+    """The logic that a `NodeDriver` runs: a `NodeStateMachine` or a stand-in."""
 
     wake_at: float
 
     def handle(self, event: events.Event, now: float) -> tuple[events.Effect, ...]:
-        """See ``Node.handle``."""
+        """See `NodeStateMachine.handle`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeExitStatus:
-    """Why a node has ended (empty after an orderly stop), and its exit code."""
+    """A node's exit code and reason. The reason is empty after a clean shutdown."""
 
     reason: str
     exit_code: int
 
 
 class NodeDriver:
-    """Executes the effects of a node in order, and passes events to it.
+    """Feeds events to a node and executes its effects. Use it from one event loop only.
 
-    All calls must come from one event loop.
-
-    Faults set the public attributes (F). ``filter`` drops or delays messages between nodes.
-    ``clock`` is the node's clock. ``failpoint`` and ``die`` end the node at a given effect.
-    ``when_full`` handles a full disk; if it is None, the node ends. ``when_handled`` is called
-    after each event.
+    Attributes:
+        filter: Drops or delays peer messages, for fault injection.
+        clock: The node's clock, whose rate a fault can change.
+        failpoint: The name and matcher of the point at which to call ``crash``.
+        on_disk_full: Handles a full disk. If it is None, the node halts.
+        on_event_handled: Called after each event.
     """
 
     def __init__(
@@ -94,12 +93,12 @@ class NodeDriver:
         self.filter = PeerFilter()
         self.clock = NodeClock()
         self.failpoint: tuple[str, FailpointMatcher] | None = None
-        self.crash: Callable[[], object] = _die_is_not_set
+        self.crash: Callable[[], object] = _crash_not_configured
         self.on_disk_full: Callable[[OSError], object] | None = None
         self.on_event_handled: Callable[[], object] | None = None
         self._node = node
         self._disk = disk
-        self._recorder = recorder
+        self._log_writer = recorder
         self._peers = PeerClientPool(
             peers,
             timeout_s=peer_timeout_s,
@@ -110,23 +109,23 @@ class NodeDriver:
         )
         self._tokens = count(1)
         self._response_callbacks: dict[int, Respond] = {}
-        self._batch: dict[int, ClientCall] = {}
-        self._peer_answers: dict[int, peer_messages.Message] = {}
-        self._acknowledged = INITIAL_VERSION
+        self._batch: dict[int, ClientCall] = {}  # Requests from this event loop iteration.
+        self._peer_responses: dict[int, peer_messages.Message] = {}
+        self._highest_acked = INITIAL_VERSION
         self._timer: asyncio.TimerHandle | None = None
-        self._compaction = LogCompactor(disk)
+        self._compactor = LogCompactor(disk)
         self._wall_epoch_s = wall_s() - now_s()
-        self._last_info: dict[str, object] = {}
+        self._last_node_info: dict[str, object] = {}
         self._halted: asyncio.Future[NodeExitStatus] = asyncio.get_running_loop().create_future()
-        self._actions: dict[type[events.Effect], Callable[[Any], None]] = {
-            events.Answer: self._answer,
-            events.PeerSend: self._send,
-            events.PeerAnswer: self._answer_peer,
+        self._effect_handlers: dict[type[events.Effect], Callable[[Any], None]] = {
+            events.Answer: self._respond_to_client,
+            events.PeerSend: self._send_to_peer,
+            events.PeerAnswer: self._respond_to_peer,
             events.SaveBallot: disk.save_ballot,
             events.OpenLog: lambda effect: disk.open_log(is_new=effect.is_new),
             events.AppendPiece: disk.append,
             events.AdoptPieces: disk.append,
-            events.CompactLog: self._compaction.start,
+            events.CompactLog: self._compactor.start,
             events.DebugLine: lambda effect: recorder.debug(effect.text),
             events.ReportLine: lambda effect: recorder.report(effect.members, now_s()),
             events.JournalLine: lambda effect: self.write_journal(effect.name, effect.facts),
@@ -145,10 +144,10 @@ class NodeDriver:
         return self._halted.done()
 
     def handle(self, event: events.Event) -> None:
-        """Pass an event to the node, and execute the effects."""
+        """Pass an event to the state machine and execute its effects, halting on fatal errors."""
         epoch_s = wall_s() - now_s()
         if abs(epoch_s - self._wall_epoch_s) > MAX_WALL_CLOCK_ERROR_S:
-            # Many machines get the right time only after they have started their servers.
+            # The wall clock jumped, as it often does when NTP synchronizes after boot.
             self._wall_epoch_s = epoch_s
             self.handle(events.ClockSet(wall_epoch_s=epoch_s))
         if self._halted.done():
@@ -156,93 +155,93 @@ class NodeDriver:
         try:
             effects = self._node.handle(event, self.clock.now_s())
             if self.failpoint is not None:
-                effects = self._stop_at_failpoint(event, effects)
+                effects = self._crash_at_failpoint(event, effects)
             self._execute(effects)
         except OSError as error:
-            # The disk is full or broken. Effects that depend on the write must not be executed.
+            # A write failed. The remaining effects may depend on it, so they are skipped.
             if error.errno in DISK_FULL_ERRNOS and self.on_disk_full is not None:
                 self.on_disk_full(error)
             else:
-                self.halt(f"The state cannot be written: {error}.", EXIT_FAILED)
-        # A defect of this package: a node in an unknown state must not grant seats.
+                self.halt(f"Cannot write the node's state: {error}.", EXIT_FAILED)
+        # After a bug, the node's state is unknown, so it must stop granting seats.
         except Exception:
-            log.exception("the node failed on event %r", event)
-            self.halt("The node failed; this is a defect of the fake server.", EXIT_FAILED)
+            log.exception("unexpected error while handling event %r", event)
+            self.halt("The node crashed because of a bug in the fake server.", EXIT_FAILED)
         if self._halted.done():
-            self._refuse_pending(_stopping())
+            self._reject_pending(_stopping_error())
         else:
             self._set_timer()
         if self.on_event_handled is not None:
             self.on_event_handled()
 
     def _execute(self, effects: Iterable[events.Effect]) -> None:
-        """Write with as few calls as possible, then answer and send.
+        """Execute effects as a group commit: batch the writes, flush, then send the responses.
 
-        A master's records go to the other nodes before it flushes its own log, so that all disks
-        work at the same time. Requests that arrive meanwhile share the next flush.
+        Replication requests are sent before the local flush, so that all nodes write in parallel.
+        Client requests that arrive in the meantime share the next flush.
         """
-        last: list[events.Effect] = []
-        written: list[events.AppendRecords] = []
+        outbound: list[events.Effect] = []
+        pending_writes: list[events.AppendRecords] = []
         for effect in effects:
             if isinstance(effect, events.AppendRecords):
-                written.append(effect)
+                pending_writes.append(effect)
             elif type(effect) in OUTBOUND_EFFECTS:
-                last.append(effect)
+                outbound.append(effect)
             else:
                 if type(effect) not in LOGGING_EFFECTS:
-                    self._append(written)
-                self._actions[type(effect)](effect)
-        self._append(written)
-        for effect in filter(_is_append, last):
-            self._actions[type(effect)](effect)
-        self._recorder.flush()
-        # Flush before any answer, vote or acknowledgement leaves: each promises stored state (E7).
+                    self._write_batch(pending_writes)  # Keep disk operations in order.
+                self._effect_handlers[type(effect)](effect)
+        self._write_batch(pending_writes)
+        for effect in filter(_is_replication, outbound):
+            self._effect_handlers[type(effect)](effect)
+        self._log_writer.flush()
+        # Responses, votes and acknowledgments must not be sent until their state is on disk.
         self._disk.flush()
-        for effect in filterfalse(_is_append, last):
-            self._actions[type(effect)](effect)
+        for effect in filterfalse(_is_replication, outbound):
+            self._effect_handlers[type(effect)](effect)
 
-    def _append(self, effects: list[events.AppendRecords]) -> None:
-        """Write the records of several effects in one call, and forget the effects."""
+    def _write_batch(self, effects: list[events.AppendRecords]) -> None:
+        """Write the records of several effects in one call, and clear the list."""
         if effects:
             records = tuple(record for effect in effects for record in effect.records)
             lineage = effects[-1].lineage
             effects.clear()
             self._disk.append(events.AppendRecords(records=records, lineage=lineage))
 
-    def replace_node(self, node: StateMachine, why: codec.Refused) -> None:
-        """Continue with another node. Refuse pending requests, and drop pending messages."""
+    def replace_node(self, node: StateMachine, error: codec.Refused) -> None:
+        """Switch state machines, failing pending requests and discarding queued peer messages."""
         self._node = node
         # Force a `ClockSet` event: the new node's configuration may have a stale epoch.
         self._wall_epoch_s = 0.0
         self._peers.discard_pending()
-        self._refuse_pending(why)
+        self._reject_pending(error)
         self.restart_timer()
 
     def write_journal(self, name: str, facts: Mapping[str, object]) -> None:
         """Add an entry to the journal."""
-        self._recorder.write_journal(name, facts, now_s())
+        self._log_writer.write_journal(name, facts, now_s())
 
     def stop(self) -> None:
         """Stop the node gracefully."""
-        self._last_info = self.node_info()
+        self._last_node_info = self.node_info()
         self.handle(events.Stop())
 
     def submit(self, call: ClientCall, respond: Respond) -> Cancel:
-        """See ``Endpoint.begin``."""
-        self._refuse_when_halted()
+        """Queue a client request for the next batch, and return a function that cancels it."""
+        self._raise_if_halted()
         token = next(self._tokens)
         self._response_callbacks[token] = respond
         if not self._batch:
-            asyncio.get_running_loop().call_soon(self._handle_arrived)
+            asyncio.get_running_loop().call_soon(self._handle_batch)
         self._batch[token] = ClientCall(
             token=token, request=call.request, park_s=call.park_s, after_term=call.after_term
         )
-        return partial(self._give_up, token)
+        return partial(self._cancel_request, token)
 
-    def _handle_arrived(self) -> None:
-        """Handle the requests of one turn of the event loop together."""
+    def _handle_batch(self) -> None:
+        """Handle the requests from one event loop iteration together, so they share a write."""
         if self.clock.now_s() >= self._node.wake_at:
-            # A heartbeat must not wait until a hundred checkouts are decided.
+            # Run overdue timers first, so that a large batch does not delay a heartbeat.
             self.handle(events.Tick())
         calls = tuple(self._batch.values())
         self._batch.clear()
@@ -252,85 +251,88 @@ class NodeDriver:
             self.handle(events.ClientCalls(calls=calls))
 
     async def execute_request(self, request: Request) -> events.Answer | None:
-        """Answer a request of this process, or return None if the node halts or is reset."""
-        answered = asyncio.get_running_loop().create_future()
+        """Execute a request without HTTP. Return None if the node halts or is reset first."""
+        future = asyncio.get_running_loop().create_future()
         try:
-            give_up = self.submit(ClientCall(request=request), answered.set_result)
+            cancel = self.submit(ClientCall(request=request), future.set_result)
         except codec.Refused:
             return None
         try:
-            answer = await answered
+            response = await future
         finally:
-            give_up()
-        return answer if isinstance(answer, events.Answer) else None
+            cancel()
+        return response if isinstance(response, events.Answer) else None
 
-    def _give_up(self, token: int) -> None:
+    def _cancel_request(self, token: int) -> None:
         is_waiting = self._response_callbacks.pop(token, None) is not None
         if self._batch.pop(token, None) is None and is_waiting:
             self.handle(events.ClientGone(token=token))
 
     def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
-        """Return the node's reply to a peer's message. Raises Refused if either is lost."""
-        self._refuse_when_halted()
-        reply = None
+        """Return the node's response to a peer, raising Refused if a fault drops either message."""
+        self._raise_if_halted()
+        response = None
         if message.sender not in self.filter.lost_from:
             token = next(self._tokens)
             self.handle(events.PeerCall(token=token, message=message))
-            reply = self._peer_answers.pop(token, None)
-        if reply is None or message.sender in self.filter.lost_to:
-            # A peer ignores every status but 200.
+            response = self._peer_responses.pop(token, None)
+        if response is None or message.sender in self.filter.lost_to:
+            # Peers ignore error responses, so this looks like packet loss to them.
             raise codec.Refused("The message was lost.", name="no-quorum")
-        return reply
+        return response
 
     def node_info(self) -> dict[str, object]:
-        """Return the members that every reply contains."""
+        """Return the fields that identify the node in every response."""
         if self._halted.done():
-            return self._last_info
+            return self._last_node_info
         return extract_node_info(self.status())
 
     def status(self) -> Mapping[str, object]:
-        """Return the status of the node. Raises Refused if the node has halted."""
-        self._refuse_when_halted()
+        """Query the node's status synchronously. Raises Refused if the node has halted."""
+        self._raise_if_halted()
         token = next(self._tokens)
-        answers: list[events.Answer | codec.Refused] = []
-        self._response_callbacks[token] = answers.append
+        responses: list[events.Answer | codec.Refused] = []
+        self._response_callbacks[token] = responses.append
         self.handle(ClientCall(token=token, request=Status()))
-        if isinstance(answers[0], codec.Refused):
-            raise answers[0]
-        return answers[0].body
+        if isinstance(responses[0], codec.Refused):
+            raise responses[0]
+        return responses[0].body
 
     def abort(self) -> None:
-        """Stop all activity and output at once, as if the process had been killed."""
+        """Stop all activity and output immediately, as if the process had been killed."""
         self._response_callbacks.clear()
         self.halt("killed", EXIT_FAILED)
-        self._release()
+        self._release_resources()
 
     async def close(self) -> None:
         """Close the connections and files of this node."""
-        self._release()
-        await asyncio.sleep(0)  # lets the connections close
+        self._release_resources()
+        await asyncio.sleep(0)  # Let the connections close.
 
-    def _release(self) -> None:
+    def _release_resources(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._compaction.cancel()
+        self._compactor.cancel()
         self._peers.close()
         self._disk.close()
-        self._recorder.close()
+        self._log_writer.close()
 
-    def _refuse_pending(self, why: codec.Refused) -> None:
-        """Refuse all pending requests."""
+    def _reject_pending(self, error: codec.Refused) -> None:
+        """Fail all pending client requests with ``error``."""
         self._batch.clear()
         while self._response_callbacks:
-            self._response_callbacks.popitem()[1](why)
+            self._response_callbacks.popitem()[1](error)
 
-    def _stop_at_failpoint(
+    def _crash_at_failpoint(
         self, event: events.Event, effects: tuple[events.Effect, ...]
     ) -> tuple[events.Effect, ...]:
-        """End the node if these effects reach the failpoint, after the effects before it."""
+        """Simulate a crash partway through ``effects`` if they match the armed failpoint.
+
+        Returns the effects that remain to be executed: all of them, or none after a crash.
+        """
         assert self.failpoint is not None
-        name, find = self.failpoint
-        index = find(event, effects)
+        name, find_crash_index = self.failpoint
+        index = find_crash_index(event, effects)
         if index is None:
             return effects
         self._execute(effects[:index])
@@ -339,81 +341,87 @@ class NodeDriver:
         self.crash()
         return ()
 
-    def _refuse_when_halted(self) -> None:
+    def _raise_if_halted(self) -> None:
         if self._halted.done():
-            raise _stopping()
+            raise _stopping_error()
 
     # --- effects ----------------------------------------------------------------------------------
 
-    def _answer(self, effect: events.Answer) -> None:
+    def _respond_to_client(self, effect: events.Answer) -> None:
         respond = self._response_callbacks.pop(effect.token, None)
         if respond is not None:
             respond(effect)
 
-    def _answer_peer(self, effect: events.PeerAnswer) -> None:
-        self._peer_answers[effect.token] = effect.message
+    def _respond_to_peer(self, effect: events.PeerAnswer) -> None:
+        self._peer_responses[effect.token] = effect.message
 
-    def _send(self, effect: events.PeerSend) -> None:
+    def _send_to_peer(self, effect: events.PeerSend) -> None:
         if effect.to not in self.filter.lost_to:
             self._peers.send(effect, self.filter.delay)
 
     def _on_peer_response(self, kind: str, body: bytes) -> None:
+        """Decode a peer's response and pass it to the node, unless a fault drops it."""
         try:
             message = peer_messages.decode(kind, codec.decode_json_object(body))
         except (ValueError, codec.Refused) as error:
-            log.warning("ignored an unreadable reply to a %s message: %s", kind, error)
+            log.warning("ignoring a malformed response to a %s request: %s", kind, error)
             return
         if message.sender in self.filter.lost_from:
             return
-        reply = events.PeerReply(message=message)
-        is_second = False
+        response = events.PeerReply(message=message)
+        is_redundant_ack = False
         if isinstance(message, peer_messages.AppendResponse) and message.accepted:
             version = RecordVersion(message.term, message.op)
-            is_second = version <= self._acknowledged and message.op > BARRIER_OP
-            self._acknowledged = max(self._acknowledged, version)
-        if is_second and message.sender is Role.TERTIARY:
+            # The other follower has already acknowledged this, and it is not the term's first
+            # no-op.
+            is_redundant_ack = version <= self._highest_acked and message.op > BARRIER_OP
+            self._highest_acked = max(self._highest_acked, version)
+        if is_redundant_ack and message.sender is Role.TERTIARY:
+            # The tertiary never becomes master, so it may lag. The delay batches its next append.
             loop = asyncio.get_running_loop()
-            loop.call_later(REDUNDANT_ACK_DELAY_S, self._handle_late, self._node, reply)
+            loop.call_later(REDUNDANT_ACK_DELAY_S, self._handle_delayed, self._node, response)
         else:
-            self.handle(reply)
+            self.handle(response)
 
-    def _handle_late(self, node: StateMachine, reply: events.PeerReply) -> None:
+    def _handle_delayed(self, node: StateMachine, response: events.PeerReply) -> None:
         if node is self._node:
-            self.handle(reply)
+            self.handle(response)
 
     def halt(self, reason: str, exit_code: int) -> None:
-        """Halt, for this reason."""
+        """Mark the node as halted. Only the first reason and exit code are kept."""
         if not self._halted.done():
             self._halted.set_result(NodeExitStatus(reason=reason, exit_code=exit_code))
 
-    # --- time -------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------
 
     def set_clock_rate(self, rate: float) -> None:
-        """Run the node's clock ``rate`` times as fast from now on (F)."""
+        """Run the node's clock at ``rate`` times real time, to simulate clock drift."""
         self.clock.set_rate(rate)
         self.restart_timer()
 
     def restart_timer(self) -> None:
-        """Set the timer again, after a change of the node or its clock."""
+        """Reschedule the timer after the state machine or the clock rate has changed."""
         if self._timer is not None:
             self._timer.cancel()
         self._set_timer()
 
     def _set_timer(self) -> None:
+        """Make sure that a timer fires by the state machine's next deadline."""
         delay_s = min(max(self.clock.seconds_until(self._node.wake_at), 0.0), MAX_SLEEP_S)
         loop = asyncio.get_running_loop()
         due = loop.time() + delay_s
         if self._timer is not None:
             if self._timer.when() <= due and not self._timer.cancelled():
-                return  # it fires in time and checks again, so most requests need no new timer
+                return  # An early timer reschedules itself, so most requests need no new one.
             self._timer.cancel()
         self._timer = loop.call_at(due, self._on_timer)
 
     def _on_timer(self) -> None:
+        """Run the state machine's timers if they are due, or else go back to sleep."""
         self._timer = None
-        # Only a master has a debug log (T6). The next event writes the line.
-        if self._recorder.is_timestamp_due() and self._is_master():
-            self._recorder.add_timestamp()
+        # Only the master logs periodic timestamps. The line is flushed with the next event.
+        if self._log_writer.is_timestamp_due() and self._is_master():
+            self._log_writer.add_timestamp()
         if self.clock.now_s() >= self._node.wake_at:
             self.handle(events.Tick())
         else:
@@ -423,14 +431,14 @@ class NodeDriver:
         return not self.has_halted and self.status()["state"] == "master"
 
 
-def _is_append(effect: events.Effect) -> bool:
-    """Whether it sends a master's records. All other messages may promise what is on the disk."""
+def _is_replication(effect: events.Effect) -> bool:
+    """Whether this sends an append request, the only message that may precede the flush."""
     return isinstance(effect, events.PeerSend) and effect.message.kind == "append"
 
 
-def _die_is_not_set() -> None:
-    raise RuntimeError("set `die` before `failpoint`")
+def _crash_not_configured() -> None:
+    raise RuntimeError("set `crash` before `failpoint`")
 
 
-def _stopping() -> codec.Refused:
+def _stopping_error() -> codec.Refused:
     return codec.Refused("This node is stopping.", name="no-quorum")

@@ -1,6 +1,6 @@
-"""The journal of a triad: what happened, in order.
+"""A node's log files, and the journal of events that tests inspect.
 
-Each process writes its own file, one line at a time. The files are merged by the common clock.
+Each process appends to its own journal. The journals are merged using the shared monotonic clock.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DEBUG_LOG_FILE = "debug.log"
 REPORT_LOG_FILE = "report.jsonl"
 JOURNAL_FILE = "journal.jsonl"
 
-# After this much silence, the debug log repeats the date.
+# The debug log repeats the date after this long without output.
 TIMESTAMP_INTERVAL_S = 3600
 
 
@@ -61,115 +61,121 @@ class Journal:
 
 
 class NodeLogWriter:
-    """Writes the debug log (T14), report log and journal of one node.
+    """Writes a node's debug log (T14), report log and journal.
 
-    The lines of both logs are written by ``flush``, an entry of the journal at once.
-    ``wall_s`` returns the date, in seconds since 1970; the common clock is an argument.
-    ``daemon`` is the vendor daemon that the lines of the debug log name.
+    Log lines are buffered until ``flush``, but journal entries are written immediately.
     """
 
     def __init__(
-        self, folder: Path, *, wall_s: Callable[[], float] = wall_s, daemon: str = DEFAULT_VENDOR
+        self, state_dir: Path, *, wall_s: Callable[[], float] = wall_s, daemon: str = DEFAULT_VENDOR
     ) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
+        """Open the log files for appending. ``daemon`` is the name shown in debug log lines."""
+        state_dir.mkdir(parents=True, exist_ok=True)
         # All three stay open until ``close``.
-        self._log = open(folder / DEBUG_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
-        self._report = open(folder / REPORT_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
-        self._journal = open(folder / JOURNAL_FILE, "ab", buffering=0)  # noqa: SIM115
-        self._wall_s, self._daemon = wall_s, daemon
-        # The time of the last line of the debug log.
-        self._logged_s, self._day, self._time = 0, "", ""
-        self._date_due_s = NEVER
-        self._log_lines: list[str] = []
-        self._report_lines: list[str] = []
+        self._debug_file = open(state_dir / DEBUG_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
+        self._report_file = open(state_dir / REPORT_LOG_FILE, "ab", buffering=0)  # noqa: SIM115
+        self._journal_file = open(state_dir / JOURNAL_FILE, "ab", buffering=0)  # noqa: SIM115
+        self._wall_s = wall_s
+        self._daemon = daemon
+        # The Unix time of the last debug line, and its cached formatting.
+        self._last_line_s = 0
+        self._date_text = ""
+        self._time_text = ""
+        self._timestamp_due_s = NEVER  # When to log the date again.
+        self._debug_buffer: list[str] = []
+        self._report_buffer: list[str] = []
 
     def debug(self, text: str) -> None:
-        """Add a line to the debug log: local time, vendor daemon, text.
+        """Buffer a debug log line in FLEXnet's format: local time, daemon name and text.
 
-        The date is in a TIMESTAMP line before the first line, at midnight, and after each hour
-        without any.
+        The date is logged in a separate TIMESTAMP line: first, at midnight, and after an idle hour.
         """
         second = int(self._wall_s())
-        if second != self._logged_s:
+        if second != self._last_line_s:
             self._set_time(second)
-        self._log_lines.append(f"{self._time} ({self._daemon}) {text}\n")
+        self._debug_buffer.append(f"{self._time_text} ({self._daemon}) {text}\n")
 
     def is_timestamp_due(self) -> bool:
-        """Whether the debug log needs the date before its next line. Returns True only once."""
-        is_due = self._wall_s() >= self._date_due_s
+        """Whether a TIMESTAMP line is due. Returns True only once for each deadline."""
+        is_due = self._wall_s() >= self._timestamp_due_s
         if is_due:
-            self._date_due_s = NEVER
+            self._timestamp_due_s = NEVER
         return is_due
 
     def add_timestamp(self) -> None:
-        """Add a line with the date to the debug log."""
-        self._day = ""
+        """Buffer a TIMESTAMP line with the current date."""
+        self._date_text = ""
         self._set_time(int(self._wall_s()))
 
     def _set_time(self, second: int) -> None:
-        """Set the time of the next lines, and add the date if they need it."""
-        at = datetime.fromtimestamp(second, UTC).astimezone()
-        day, self._time = f"{at.month}/{at.day}/{at.year}", f"{at:%H:%M:%S}"
-        if day != self._day or second - self._logged_s > TIMESTAMP_INTERVAL_S:
-            self._log_lines.append(f"{self._time} ({self._daemon}) TIMESTAMP {day}\n")
-        self._logged_s, self._day = second, day
-        tomorrow = at.replace(hour=0, minute=0, second=0, tzinfo=None) + timedelta(days=1)
-        self._date_due_s = min(tomorrow.timestamp(), second + TIMESTAMP_INTERVAL_S)
+        """Update the cached time prefix, logging the date on a new day or after a long gap."""
+        local_time = datetime.fromtimestamp(second, UTC).astimezone()
+        date_text = f"{local_time.month}/{local_time.day}/{local_time.year}"
+        self._time_text = f"{local_time:%H:%M:%S}"
+        if date_text != self._date_text or second - self._last_line_s > TIMESTAMP_INTERVAL_S:
+            self._debug_buffer.append(f"{self._time_text} ({self._daemon}) TIMESTAMP {date_text}\n")
+        self._last_line_s = second
+        self._date_text = date_text
+        tomorrow = local_time.replace(hour=0, minute=0, second=0, tzinfo=None) + timedelta(days=1)
+        self._timestamp_due_s = min(tomorrow.timestamp(), second + TIMESTAMP_INTERVAL_S)
 
-    def report(self, members: Mapping[str, object], at_s: float) -> None:
-        """Add a JSON object to the report log, with date and time (RFC 3339, UTC) first."""
-        dated = {"at": self._date(), "at_s": round(at_s * 1e6) / 1e6, **members}
-        self._report_lines.append(f"{to_json(dated, spaced=True)}\n")
+    def report(self, fields: Mapping[str, object], at_s: float) -> None:
+        """Buffer a JSON line for the report log, starting with an RFC 3339 timestamp in UTC."""
+        record = {"at": self._format_utc_now(), "at_s": round(at_s * 1e6) / 1e6, **fields}
+        self._report_buffer.append(f"{to_json(record, spaced=True)}\n")
 
     def flush(self) -> None:
-        """Write the new lines of both logs, those of each log in one piece."""
-        if self._log_lines:
-            lines, self._log_lines = self._log_lines, []
-            self._log.write("".join(lines).encode())
-        if self._report_lines:
-            lines, self._report_lines = self._report_lines, []
-            self._report.write("".join(lines).encode())
+        """Write the buffered lines, using one write per file."""
+        if self._debug_buffer:
+            lines, self._debug_buffer = self._debug_buffer, []
+            self._debug_file.write("".join(lines).encode())
+        if self._report_buffer:
+            lines, self._report_buffer = self._report_buffer, []
+            self._report_file.write("".join(lines).encode())
 
     def write_journal(self, name: str, facts: Mapping[str, object], at_s: float) -> None:
         """Write an entry to the journal. Facts that JSON cannot encode are written as ``str``."""
         line = json.dumps({"at_s": round(at_s, 6), "name": name, "facts": facts}, default=str)
-        self._journal.write(f"{line}\n".encode())
+        self._journal_file.write(f"{line}\n".encode())
 
     def close(self) -> None:
         """Close the files."""
-        self._log.close()
-        self._report.close()
-        self._journal.close()
+        self._debug_file.close()
+        self._report_file.close()
+        self._journal_file.close()
 
-    def _date(self) -> str:
+    def _format_utc_now(self) -> str:
         now = self._wall_s()
         second = int(now)
         return f"{format_utc_seconds(second)}.{int((now - second) * 1e6):06d}Z"
 
 
-def read_entries(folder: Path, *, node: str) -> list[Entry]:
-    """Return the entries that the ``NodeLogWriter`` of ``folder`` has written so far."""
-    return [Entry(node=node, **json.loads(line)) for line in _whole_lines(folder / JOURNAL_FILE)]
+def read_entries(state_dir: Path, *, node: str) -> list[Entry]:
+    """Return the journal entries written to ``state_dir`` so far."""
+    return [
+        Entry(node=node, **json.loads(line))
+        for line in _read_complete_lines(state_dir / JOURNAL_FILE)
+    ]
 
 
-def read_log_lines(folder: Path) -> tuple[str, ...]:
-    """Return the lines of the debug log so far, without line ends."""
-    return tuple(_whole_lines(folder / DEBUG_LOG_FILE))
+def read_log_lines(state_dir: Path) -> tuple[str, ...]:
+    """Return the debug log lines written so far, without newlines."""
+    return tuple(_read_complete_lines(state_dir / DEBUG_LOG_FILE))
 
 
-def read_report(folder: Path) -> tuple[dict[str, Any], ...]:
+def read_report(state_dir: Path) -> tuple[dict[str, Any], ...]:
     """Return the entries of the report log so far."""
-    return tuple(json.loads(line) for line in _whole_lines(folder / REPORT_LOG_FILE))
+    return tuple(json.loads(line) for line in _read_complete_lines(state_dir / REPORT_LOG_FILE))
 
 
-def merge_journals(parts: Iterable[Iterable[Entry]]) -> Journal:
-    """Merge journals by the common clock. Entries of the same time keep the order of ``parts``."""
-    entries = [entry for part in parts for entry in part]
+def merge_journals(journals: Iterable[Iterable[Entry]]) -> Journal:
+    """Merge journals chronologically. Simultaneous entries keep their input order."""
+    entries = [entry for journal in journals for entry in journal]
     return Journal(entries=tuple(sorted(entries, key=lambda entry: entry.at_s)))
 
 
-def _whole_lines(path: Path) -> list[str]:
-    """Return the complete lines of a file; none if it does not exist."""
+def _read_complete_lines(path: Path) -> list[str]:
+    """Return a file's complete lines, or an empty list if it does not exist."""
     try:
         content = path.read_text(encoding="utf-8")
     except FileNotFoundError:

@@ -1,6 +1,6 @@
-"""Read the license file (T12) and the options file (G7) of a node.
+"""Loads a node's license file (T12) and options file (G7).
 
-A node reads both when it starts, and the options file again on ``reload_options``.
+Both are read at startup, and the options file is read again by ``reload_options``.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from palserver.model.roles import Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedLicense:
-    """The configuration of a node, with the pools of its license.
+    """A node's configuration, including the pools from its license.
 
-    ``facts`` are for the journal, and ``daemon`` is the vendor daemon that the debug log names.
+    ``facts`` is written to the journal, and ``daemon`` is the vendor name in the debug log.
     """
 
     config: FakeNodeConfig
@@ -34,10 +34,10 @@ class LoadedLicense:
 
 
 def read_license(settings: NodeSettings) -> LoadedLicense:
-    """Read the license of a node. Blocks.
+    """Read and validate the node's license file, and build its configuration. Blocks.
 
-    Raises LicenseFileError if the file is not for this node, or was altered (T12). The message
-    names the file, the line, the number of the field and the reason.
+    Raises LicenseFileError if the file is for another machine or was modified (T12). The message
+    gives the file, line, field number and reason.
     """
     config = FakeNodeConfig(
         role=Role(settings.role),
@@ -54,7 +54,7 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
     )
     if settings.license_file is None:
         return LoadedLicense(config=config)
-    # Loaded only by nodes with a license file.
+    # Import lazily, because nodes without a license file do not need these.
     from fakeserver.model.license_files import (
         list_unenforced_settings,
         sorted_server_addresses,
@@ -65,52 +65,57 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
     from palserver.licensing.checks import license_check
     from palserver.licensing.rules import pool_lines
 
-    read = read_license_file(settings.license_file)
-    refused = validate_triad_license(read) or license_check.check_license_file(
-        read, settings.hostids
+    license_file = read_license_file(settings.license_file)
+    rejection = validate_triad_license(license_file) or license_check.check_license_file(
+        license_file, settings.hostids
     )
-    if refused is not None:
-        raise LicenseFileError(str(refused), path=refused.path, line=refused.line)
-    not_served = enforcement.find_unserved_lines(read, strict=False)
+    if rejection is not None:
+        raise LicenseFileError(str(rejection), path=rejection.path, line=rejection.line)
+    not_served = enforcement.find_unserved_lines(license_file, strict=False)
     facts = {
-        "file": read.path,
-        "problems": [str(problem) for problem in read.problems],
+        "file": license_file.path,
+        "problems": [str(problem) for problem in license_file.problems],
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
-        "not_enforced": list_unenforced_settings(read, None),
+        "not_enforced": list_unenforced_settings(license_file, None),
     }
-    lines = pool_lines.build_pool_lines(read, strict=False)
-    signed = settings.credentials.license_text
-    if signed and signed != read.text:
-        # Clients refuse terms that the test publisher has not signed, as after an edit of the file.
+    lines = pool_lines.build_pool_lines(license_file, strict=False)
+    signed_text = settings.credentials.license_text
+    if signed_text and signed_text != license_file.text:
+        # Clients reject unsigned license terms, so hide those edited since the test publisher
+        # signed.
         lines = {
             name: tuple(
-                replace(line, shows_terms=format_test_license_line(name, line) in signed)
+                replace(line, shows_terms=format_test_license_line(name, line) in signed_text)
                 for line in pool
             )
             for name, pool in lines.items()
         }
-    features = {feature: sum(line.seats for line in each) for feature, each in lines.items()}
+    features = {feature: sum(line.seats for line in pool) for feature, pool in lines.items()}
     server_lines = repr(
-        (sorted_server_addresses(read), read.primary_is_master, read.heartbeat_interval_s)
+        (
+            sorted_server_addresses(license_file),
+            license_file.primary_is_master,
+            license_file.heartbeat_interval_s,
+        )
     )
-    daemon = read.vendors[0].name if read.vendors else DEFAULT_VENDOR
+    daemon = license_file.vendors[0].name if license_file.vendors else DEFAULT_VENDOR
     config = replace(config, features=features, lines=lines, server_lines=server_lines)
-    return LoadedLicense(config=config, facts=facts, daemon=daemon, file=read)
+    return LoadedLicense(config=config, facts=facts, daemon=daemon, file=license_file)
 
 
 def format_test_license_line(name: str, line: PoolLine) -> str:
-    """Return the license line with which the test publisher (``signed=True``) signs these terms."""
+    """Return the license line that the test publisher signs for ``line`` with ``signed=True``."""
     from palclient.licenses.file.feature_lines import format_date
 
-    day = format_expiry_date(line.until_s)
-    expiry = day if day == "permanent" else format_date(date.fromisoformat(day))
+    iso_date = format_expiry_date(line.until_s)
+    expiry = iso_date if iso_date == "permanent" else format_date(date.fromisoformat(iso_date))
     return (
         f'INCREMENT {name} {DEFAULT_VENDOR} 999.0 {expiry} 1 VENDOR_STRING="{line.vendor_string}"'
     )
 
 
 def read_options(path: str | None) -> OptionsFile | None:
-    """Return the options file at this path, or None for None. Raises LicenseFileError."""
+    """Read the options file, if one is configured. Raises LicenseFileError."""
     if path is None:
         return None
     return read_options_file(path)

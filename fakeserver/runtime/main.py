@@ -1,4 +1,4 @@
-"""Run one node in this process: the entry point of node processes."""
+"""The entry point of a node process."""
 
 from __future__ import annotations
 
@@ -21,26 +21,25 @@ STDIN = 0
 
 
 def run_child(descriptor: int | None) -> int:
-    """Run a node that a ``FakeTriad`` started, and return the exit code.
+    """Run a node as a subprocess of ``FakeTriad``, and return its exit code.
 
-    ``descriptor`` is its listening socket; None to bind the port here.
-
-    The parent writes a line of settings to stdin, and the node writes ``ready`` to stdout. Then
-    stdin carries commands. When it is closed, the node ends.
+    ``descriptor`` is the inherited listening socket, or None to bind a new one. The parent sends
+    the settings as a line on stdin, waits for ``ready`` on stdout, and then sends commands. The
+    node exits when stdin is closed.
     """
-    line = _first_line(STDIN)
+    line = _read_startup_line(STDIN)
     if not line:
-        return 0  # the parent cancelled the start, or has ended
-    start = json.loads(line)
+        return 0  # The parent canceled the startup, or has exited.
+    startup = json.loads(line)
     try:
-        die_with_parent(start["parent"])
+        die_with_parent(startup["parent"])
     except ParentExitedError:
         return 0
     from fakeserver.faults.catalog import from_json
 
-    settings = NodeSettings.from_json(start["settings"])
+    settings = NodeSettings.from_json(startup["settings"])
     listener = None if descriptor is None else socket.socket(fileno=descriptor)
-    faults = [from_json(fault) for fault in start["faults"]]
+    faults = [from_json(fault) for fault in startup["faults"]]
     return run_node(settings, listener, is_child=True, faults=faults, ready_line="ready")
 
 
@@ -54,8 +53,8 @@ def run_node(
 ) -> int:
     """Run a node until it halts, and return its exit code.
 
-    ``is_child``: a parent sends commands on stdin and reads the replies on stdout. ``listener`` is
-    a bound socket; None to bind the node's own address. ``ready_line`` is printed once it answers.
+    With ``is_child``, it accepts commands on stdin and responds on stdout. If ``listener`` is None,
+    it binds its configured address. ``ready_line`` is printed once it accepts requests.
     """
     import asyncio
 
@@ -66,9 +65,10 @@ def run_node(
 
     raise_descriptor_limit()
 
-    def connect(commands: NodeCommandHandler) -> None:
-        """Execute the parent's commands in the order of their arrival."""
-        loop, send = asyncio.get_running_loop(), partial(print, flush=True)
+    def watch_parent(commands: NodeCommandHandler) -> None:
+        """In a subprocess, forward commands from stdin to the event loop, and exit on EOF."""
+        loop = asyncio.get_running_loop()
+        send = partial(print, flush=True)
         if is_child:
             watch_commands(
                 STDIN,
@@ -76,50 +76,52 @@ def run_node(
                 on_eof=lambda: os._exit(0),
             )
 
-    def ready() -> None:
+    def announce_ready() -> None:
         gc.freeze()
         gc.enable()
         print(ready_line, flush=True)
 
     try:
-        with _few_collections(), asyncio.Runner(loop_factory=new_server_loop) as runner:
+        with _reduce_gc_pauses(), asyncio.Runner(loop_factory=new_server_loop) as runner:
             listener = listener or bind_socket(*settings.address)
-            end = runner.run(
-                run(settings, listener, faults=faults, on_open=connect, on_ready=ready)
+            exit_status = runner.run(
+                run(
+                    settings, listener, faults=faults, on_open=watch_parent, on_ready=announce_ready
+                )
             )
-    except FakeTriadError as refused:
-        print(refused, file=sys.stderr)
+    except FakeTriadError as error:
+        print(error, file=sys.stderr)
         return EXIT_REJECTED
-    if end.reason:
-        print(end.reason, file=sys.stderr)
-    return end.exit_code
+    if exit_status.reason:
+        print(exit_status.reason, file=sys.stderr)
+    return exit_status.exit_code
 
 
 @contextmanager
-def _few_collections() -> Iterator[None]:
-    """Collect no garbage while the node reads its table, and little afterwards."""
+def _reduce_gc_pauses() -> Iterator[None]:
+    """Disable garbage collection while the table loads, and keep later collections short."""
     gc.disable()
-    gc.callbacks.append(_exempt_survivors)
+    gc.callbacks.append(_freeze_survivors)
     try:
         yield
     finally:
-        gc.callbacks.remove(_exempt_survivors)
+        gc.callbacks.remove(_freeze_survivors)
         gc.enable()
 
 
-def _exempt_survivors(phase: str, collected: dict[str, int]) -> None:
-    """Look at each object in one full collection only.
+def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
+    """Exclude the survivors of a full garbage collection from later collections.
 
-    A collection of 100,000 leases takes 0.1 s of CPU time, in which no heartbeat leaves. Leases
-    have no reference cycles, so reference counting frees them.
+    Scanning 100,000 leases takes 0.1 s, during which no heartbeat is sent. Leases have no reference
+    cycles, so reference counting still frees them.
     """
-    if phase == "stop" and collected["generation"] == 2:
+    if phase == "stop" and info["generation"] == 2:
         gc.freeze()
 
 
-def _first_line(descriptor: int) -> bytes:
-    """Read up to the first line end and no further. The rest is read by ``watch_commands``."""
+def _read_startup_line(descriptor: int) -> bytes:
+    """Read the first line without buffering, leaving later input for ``watch_commands``."""
     line = b""
     while not line.endswith(b"\n") and (chunk := os.read(descriptor, 65536)):
-        line += chunk  # the parent sends nothing more until the node is ready
+        line += chunk  # The parent sends nothing more until the node is ready.
     return line

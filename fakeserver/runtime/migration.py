@@ -1,7 +1,7 @@
-"""Convert the seat table of release 87c3004 (format 1) to the current format.
+"""Migration of the table log from format 1 (release 87c3004) to the current format.
 
-The new log replaces the old one in one rename, so a kill leaves one of them whole. The ballot has
-the same members in both formats, and every start writes it again.
+The log is replaced by an atomic rename, so a crash leaves either version intact. The ballot needs
+no migration: its fields are unchanged, and it is rewritten at every startup.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from palserver.model.json_fields import to_json
 
 
 def read_format(path: Path) -> int | None:
-    """Return the format of a log, None if it has no header. Raises StateRefused for a newer one."""
+    """Return a log's format, or None without a header. Raises InvalidStateError if unsupported."""
     with suppress(FileNotFoundError), open(path, "rb") as file:
         header = decode_line(file.readline())
         if isinstance(header, dict) and "format" in header:
@@ -36,44 +36,47 @@ def read_format(path: Path) -> int | None:
 
 
 def migrate_table(path: Path) -> None:
-    """Convert a log of format 1. Raises StateRefused; no record is lost then."""
-    first, *lines = path.read_bytes().splitlines(keepends=True)
-    header, batches = decode_line(first), [decode_line(line) for line in lines]
-    if None in batches[:-1]:
+    """Convert a format 1 log in place. On failure, raise InvalidStateError and lose no data."""
+    header_line, *lines = path.read_bytes().splitlines(keepends=True)
+    header = decode_line(header_line)
+    batches = [decode_line(line) for line in lines]
+    if None in batches[:-1]:  # A crash can only damage the last line.
         raise InvalidStateError(
-            f"The state in {path} was altered: line {batches.index(None) + 2} does not fit its"
+            f"The state in {path} is corrupt: line {batches.index(None) + 2} has an invalid"
             " checksum."
         )
     try:
-        entry = _as_entry(record for batch in batches for record in batch or ())
+        entry = _build_log_entry(record for batch in batches for record in batch or ())
     except (KeyError, TypeError, ValueError) as error:
         raise InvalidStateError(
-            f"The state in {path} was altered: a record is incomplete."
+            f"The state in {path} is corrupt: a record is incomplete."
         ) from error
-    # An incomplete last line must stay one: it tells the node that it may lack records (E2).
-    # Each log of format 1 began with a batch.
+    # Preserve a torn last line, which tells the node that it may have lost records. A log without
+    # batches is also torn, because format 1 always started with one.
     is_torn = not batches or batches[-1] is None
     content = encode_line({**header, "format": FORMAT}) + encode_line(entry)
-    _replace(path, content + b"torn" if is_torn else content)
+    _replace_atomically(path, content + b"torn" if is_torn else content)
 
 
-def _as_entry(records: Iterable[Mapping[str, Any]]) -> dict[str, object]:
-    """Return the newest record of each seat and dead id, as one entry of the log."""
-    # Format 1 has records of term 0 for seats that no master wrote.
-    written = sorted((each for each in records if each["term"]), key=_version)
-    seats = {(each["feature"], each["index"]): each for each in written if "dead" not in each}
-    dead = {each["dead"]: each for each in written if "dead" in each}
-    # A master of that release dropped the death of a held id from its table, not from its log.
+def _build_log_entry(records: Iterable[Mapping[str, Any]]) -> dict[str, object]:
+    """Collapse format 1 records into one log entry with the newest of each seat and tombstone."""
+    # Term 0 marks placeholders for seats that were never written.
+    written = sorted((record for record in records if record["term"]), key=_version)
+    seats = {
+        (record["feature"], record["index"]): record for record in written if "dead" not in record
+    }
+    tombstones = {record["dead"]: record for record in written if "dead" in record}
+    # Format 1 logs can contain obsolete tombstones for checkouts that still hold a seat.
     for seat in seats.values():
         if seat["grant"]:
-            dead.pop(seat["grant"]["id"], None)
-    # Each master stamped all seats with its term, and a node took its operations without a gap.
-    # So the newest record says how far the table is.
+            tombstones.pop(seat["grant"]["id"], None)
+    # Every master rewrote all seats in its term, and logs had no gaps, so the newest record gives
+    # the log position ("lineage").
     return {
-        "lineage": [_version(each) for each in written[-1:]],
+        "lineage": [_version(record) for record in written[-1:]],
         "records": [
-            *(_as_array(seats[key]) for key in sorted(seats)),
-            *([name, *_version(each)] for name, each in dead.items()),
+            *(_encode_seat(seats[key]) for key in sorted(seats)),
+            *([checkout_id, *_version(record)] for checkout_id, record in tombstones.items()),
         ],
     }
 
@@ -82,26 +85,27 @@ def _version(record: Mapping[str, Any]) -> tuple[int, int]:
     return record["term"], record["op"]
 
 
-def _as_array(seat: Mapping[str, Any]) -> list[object]:
-    members = [seat["feature"], seat["index"], *_version(seat), seat["seq"]]
+def _encode_seat(seat: Mapping[str, Any]) -> list[object]:
+    fields = [seat["feature"], seat["index"], *_version(seat), seat["seq"]]
     if grant := seat["grant"]:
-        members += (grant["id"], grant["version"], grant["count"], to_json(grant["holder"]))
-        members += (float(grant["ttl_s"]), float(grant["granted_at"]), grant["nonce"])
-    return members
+        fields += (grant["id"], grant["version"], grant["count"], to_json(grant["holder"]))
+        fields += (float(grant["ttl_s"]), float(grant["granted_at"]), grant["nonce"])
+    return fields
 
 
-def _replace(path: Path, content: bytes) -> None:
-    fresh = path.with_name(f"{path.name}.new")
+def _replace_atomically(path: Path, content: bytes) -> None:
+    """Replace the log with its migrated content, so that a crash leaves one version intact."""
+    temp_path = path.with_name(f"{path.name}.new")
     try:
-        with open(fresh, "wb", buffering=0) as file:
+        with open(temp_path, "wb", buffering=0) as file:
             write_all(file, content)
             os.fsync(file.fileno())
-        fresh.replace(path)
+        temp_path.replace(path)
         fsync_directory(path.parent)
     except OSError as error:
         with suppress(OSError):
-            fresh.unlink()
+            temp_path.unlink()
         raise InvalidStateError(
-            f"The state in {path} cannot be converted from format {FIRST_FORMAT}: {error.strerror}."
-            " Nothing is lost; start the node again when its folder can be written."
+            f"Cannot migrate {path} from format {FIRST_FORMAT}: {error.strerror}."
+            " No data was lost. Restart the node once its state directory is writable."
         ) from error

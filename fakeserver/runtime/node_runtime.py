@@ -1,4 +1,4 @@
-"""The parts of a node that outlive a reset: its disk, its logs, its license and options files."""
+"""The parts of a node that outlive a reset: its storage, logs, license and options."""
 
 from __future__ import annotations
 
@@ -25,69 +25,69 @@ from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
 
-DISK_CHECK_INTERVAL_S = 0.5  # time between checks whether a full disk has room again
+DISK_CHECK_INTERVAL_S = 0.5  # How often to retry after the disk has filled up.
 
 
 class NodeRuntime:
-    """A node, its disk and its files, across resets in the same process."""
+    """Owns a node's resources, and replaces its state machine after a reset or a full disk."""
 
     def __init__(self, settings: NodeSettings, disk: NodeStorage) -> None:
-        """Load the state and the license of the node, and create its driver.
+        """Load the node's license and stored state, and create the driver that performs its I/O.
 
         Raises:
-            StateRefused: the stored state does not belong to this node.
-            LicenseFileError: the license file or the options file is refused (T12).
+            InvalidStateError: The stored state cannot be used by this node.
+            LicenseFileError: The license file or options file is invalid.
         """
         self.disk = disk
         self.settings = settings
         self._license = read_license(settings)
         self._config = replace(self._license.config, options=read_options(settings.options_file))
         self.node = NodeStateMachine(self._config, disk.load(), now_s())
-        self._is_full = self._is_known_full = False
-        self._next_check: asyncio.TimerHandle | None = None
-        self._recorder = NodeLogWriter(Path(settings.folder), daemon=self._license.daemon)
+        self._is_waiting_for_space = self._has_logged_disk_full = False
+        self._disk_check_timer: asyncio.TimerHandle | None = None
+        self._log_writer = NodeLogWriter(Path(settings.folder), daemon=self._license.daemon)
         peers = dict(zip(Role, settings.triad, strict=True))
         del peers[Role(settings.role)]
         self.driver = NodeDriver(
             self.node,
             disk=disk,
-            recorder=self._recorder,
+            recorder=self._log_writer,
             peers=peers,
             peer_timeout_s=settings.failover_s,
             peer_secret=settings.credentials.secret,
             peer_tls=create_peer_tls_context(settings),
         )
-        self.driver.on_disk_full = self._wait_for_room
+        self.driver.on_disk_full = self._on_disk_full
 
     def close(self) -> None:
-        """Stop checking the disk for room."""
-        if self._next_check is not None:
-            self._next_check.cancel()
+        """Stop checking for free disk space."""
+        if self._disk_check_timer is not None:
+            self._disk_check_timer.cancel()
 
-    def suspend(self, why: str) -> None:
-        """Take no part in the triad any more, and answer every request with ``why``."""
-        refused = codec.Refused(why, name="no-quorum")
-        # Only the stored term counts.
-        status = self._last_status() | {"term": self.disk.term}
+    def suspend(self, reason: str) -> None:
+        """Stop participating in the triad, and reject client requests with ``reason``."""
+        error = codec.Refused(reason, name="no-quorum")
+        # Report the persisted term, because the one in memory may not have been written.
+        status = self._read_status() | {"term": self.disk.term}
         self.driver.replace_node(
-            InactiveNode(status, why, retry_s=self.settings.heartbeat_s), refused
+            InactiveNode(status, reason, retry_s=self.settings.heartbeat_s), error
         )
 
     def restart(self, term: int, *, vote_delay_s: float) -> None:
-        """Restart with an empty state in ``term``: no seat taken, no checkout returned.
+        """Restart with an empty seat table in ``term``, as part of resetting the whole cluster.
 
-        The node votes ``vote_delay_s`` seconds from now, not E after a start (E2). All three nodes
-        are inactive at this point, so there is no master that it could have heard.
+        The start time is backdated so that the node can vote after ``vote_delay_s``, instead of a
+        full failover time. This is safe because all nodes are suspended, so there is no master.
         """
         ballot = self.disk.ballot_after_reset(term)
-        self._is_full = self._is_known_full = False
-        since_s = self.settings.failover_s - vote_delay_s
-        self._continue_with(events.DiskImage(ballot=ballot, is_reset=True), since_s=since_s)
+        self._is_waiting_for_space = self._has_logged_disk_full = False
+        backdate_s = self.settings.failover_s - vote_delay_s
+        self._restart_from(events.DiskImage(ballot=ballot, is_reset=True), backdate_s=backdate_s)
 
     def reload_options(self) -> None:
-        """Read the options file again (G7).
+        """Reread the options file, and apply it to the running node.
 
-        Raises LicenseFileError if the file cannot be read. The previous options stay in force.
+        Raises LicenseFileError if the file cannot be read. The previous options then remain active.
         """
         options = read_options(self.settings.options_file)
         if options is not None:
@@ -96,7 +96,7 @@ class NodeRuntime:
             self.record_options("reread")
 
     def record_start(self) -> None:
-        """Record the start, the files that were read, and a mismatch of SERVER lines (T11)."""
+        """Log the startup, the loaded files, and any mismatch in the order of SERVER lines."""
         self.driver.write_journal("started", {"pid": os.getpid()})
         if self._license.facts:
             self.driver.write_journal("license", self._license.facts)
@@ -105,10 +105,10 @@ class NodeRuntime:
             from fakeserver.model.license_files import MISMATCH_LINES
 
             for text in MISMATCH_LINES:
-                self._recorder.debug(text)
+                self._log_writer.debug(text)
 
     def record_options(self, name: str) -> None:
-        """Record the options and their errors in the journal. Lines with errors are ignored."""
+        """Write a journal entry with the options file's rule count and its ignored lines."""
         options = self._config.options
         if options is not None:
             from palclient.licenses.enforcement import check_options_enforced
@@ -122,54 +122,57 @@ class NodeRuntime:
             self.driver.write_journal(name, facts)
 
     def try_resume_after_disk_full(self) -> None:
-        """After a full disk, load the state and restart if there is room, else check later."""
-        if not self._is_full:
+        """Try to restart from the stored state after a full disk has suspended the node."""
+        if not self._is_waiting_for_space:
             return
         self.disk.close()
         try:
             image = self.disk.load()
-        except InvalidStateError as refused:
-            self.driver.halt(str(refused), EXIT_REJECTED)
+        except InvalidStateError as error:
+            self.driver.halt(str(error), EXIT_REJECTED)
         else:
-            self._is_full = False
-            self._continue_with(image, since_s=0.0)
-            if not self._is_full:
-                self._is_known_full = False
-                self._note("disk_has_room", "")
+            self._is_waiting_for_space = False
+            # Restarting writes to disk. If that fails, `_on_disk_full` sets the flag again and
+            # schedules another attempt.
+            self._restart_from(image, backdate_s=0.0)
+            if not self._is_waiting_for_space:
+                self._has_logged_disk_full = False
+                self._try_write_journal("disk_has_room", "")
 
     def set_disk_full(self, is_full: bool) -> None:  # noqa: FBT001 - a callback with one argument
-        """Fill the disk or free it (F). This takes effect at once, not at the next write."""
+        """Start or stop simulating a full disk, without waiting for the next write."""
         self.disk.is_full = is_full
         if not is_full:
             self.try_resume_after_disk_full()
-        elif not self._is_full:
-            self._wait_for_room(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+        elif not self._is_waiting_for_space:
+            self._on_disk_full(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
-    def _wait_for_room(self, error: OSError) -> None:
-        self._is_full = True
+    def _on_disk_full(self, error: OSError) -> None:
+        """Suspend the node, since it cannot persist grants, and schedule an attempt to resume."""
+        self._is_waiting_for_space = True
         reason = os.strerror(error.errno or errno.ENOSPC)
         self.suspend(
-            f"The disk of this node is full ({reason}); it grants nothing until it can write."
+            f"This node's disk is full ({reason}). It cannot grant seats until space is freed."
         )
-        if not self._is_known_full:
-            self._is_known_full = True
-            self._note("disk_full", str(error))
-        self._next_check = asyncio.get_running_loop().call_later(
+        if not self._has_logged_disk_full:
+            self._has_logged_disk_full = True
+            self._try_write_journal("disk_full", str(error))
+        self._disk_check_timer = asyncio.get_running_loop().call_later(
             DISK_CHECK_INTERVAL_S, self.try_resume_after_disk_full
         )
 
-    def _note(self, name: str, error: str) -> None:
-        with suppress(OSError):  # the journal may be on the full disk
+    def _try_write_journal(self, name: str, error: str) -> None:
+        with suppress(OSError):  # The journal may be on the full disk.
             self.driver.write_journal(name, {"error": error} if error else {})
 
-    def _continue_with(self, image: events.DiskImage, *, since_s: float) -> None:
-        self.node = NodeStateMachine(self._config, image, self.driver.clock.now_s() - since_s)
-        refused = codec.Refused("This node was reset; retry.", name="electing")
-        self.driver.replace_node(self.node, refused)
+    def _restart_from(self, image: events.DiskImage, *, backdate_s: float) -> None:
+        self.node = NodeStateMachine(self._config, image, self.driver.clock.now_s() - backdate_s)
+        error = codec.Refused("This node was reset; retry.", name="electing")
+        self.driver.replace_node(self.node, error)
         self.driver.handle(events.Tick())
 
-    def _last_status(self) -> dict[str, object]:
-        """Return the status of the node. Drop other effects, which may depend on a failed write."""
+    def _read_status(self) -> dict[str, object]:
+        """Return the node's status, discarding other effects, which may rely on a failed write."""
         effects = self.node.handle(ClientCall(token=0, request=Status()), self.driver.clock.now_s())
-        answers = [effect for effect in effects if isinstance(effect, events.Answer)]
-        return next(dict(answer.body) for answer in answers if answer.token == 0)
+        responses = [effect for effect in effects if isinstance(effect, events.Answer)]
+        return next(dict(response.body) for response in responses if response.token == 0)

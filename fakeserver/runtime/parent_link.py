@@ -1,4 +1,4 @@
-"""End a node process when its parent process ends."""
+"""Ties a node process to its parent: reads its commands, and exits when it does."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from functools import cache
 
 
 class ParentExitedError(Exception):
-    """The parent process ended before ``die_with_parent`` took effect."""
+    """The parent process exited before ``die_with_parent`` took effect."""
 
 
 def die_with_parent(parent_pid: int) -> None:
-    """On Linux, end this process with the thread that started it. Raises ParentGone."""
+    """On Linux, kill this process when its parent thread exits. Raises ParentExitedError."""
     if sys.platform == "linux":
         set_parent_death_signal = 1  # PR_SET_PDEATHSIG of <linux/prctl.h>
         prctl, get_errno = load_prctl()
@@ -27,7 +27,7 @@ def die_with_parent(parent_pid: int) -> None:
 
 @cache
 def load_prctl() -> tuple[Callable[..., int], Callable[[], int]]:
-    """Return the system call and a function that returns its errno. Loading takes milliseconds."""
+    """Return ``prctl`` and ``get_errno``. They are cached, because loading takes milliseconds."""
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True).prctl, ctypes.get_errno
@@ -36,12 +36,12 @@ def load_prctl() -> tuple[Callable[..., int], Callable[[], int]]:
 def watch_commands(
     descriptor: int, *, on_line: Callable[[str], object], on_eof: Callable[[], object]
 ) -> threading.Thread:
-    """Read the parent's pipe on a daemon thread, which the main thread cannot delay."""
+    """Read lines from the parent's pipe on a daemon thread, so a busy node still notices EOF."""
 
     def read() -> None:
-        rest = b""
+        partial_line = b""
         while chunk := os.read(descriptor, 4096):
-            *lines, rest = (rest + chunk).split(b"\n")
+            *lines, partial_line = (partial_line + chunk).split(b"\n")
             for line in lines:
                 on_line(line.decode("utf-8"))
         on_eof()

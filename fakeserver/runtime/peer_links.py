@@ -1,4 +1,4 @@
-"""The connections of a node to the other nodes."""
+"""A node's outgoing connections to its peers."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from palserver.model.json_fields import to_json
 from palserver.model.roles import Role
 
 SEND_QUEUE_LIMITS = {"heartbeat": 1, "vote": 1, "append": 1_000, "table": 1, "transfer": 1}
-"""The number of messages of each kind that may wait for one peer.
+"""The maximum number of queued messages per peer, by kind.
 
 Except for appends, only the newest message matters.
 """
 
 STALE_TIMEOUT_FRACTION = 0.25
-"""When an unanswered heartbeat is repeated on a new connection, as a share of the timeout E.
+"""The fraction of the failover time after which a heartbeat is retried on a new connection.
 
-About one interval. A master whose heartbeats are not acknowledged for 0.95 E stops serving.
+This is about one heartbeat interval, well before the master lease expires at 0.95.
 """
 
 log = logging.getLogger("fakeserver")
 
 
 class PeerClientPool:
-    """One link for each peer and kind of message. ``deliver`` gets the kind and body of replies."""
+    """Keeps one `PeerClient` per peer and message kind."""
 
     def __init__(
         self,
@@ -46,73 +46,78 @@ class PeerClientPool:
         recorder: NodeLogWriter,
         on_response: Callable[[str, bytes], None],
     ) -> None:
-        self._recorder = recorder
-        self._deliver = on_response
-        self._peers, self._timeout_s = peers, timeout_s
+        """Create an empty client pool. ``on_response`` receives each response's kind and body."""
+        self._log_writer = recorder
+        self._on_response = on_response
+        self._peers = peers
+        self._timeout_s = timeout_s
         self._resolvers = {role: PeerResolver(host) for role, (host, _) in peers.items()}
         self._secret = secret
         self._tls = tls
-        self._links: dict[tuple[Role, str], PeerClient] = {}
-        self._sent: tuple[peer_messages.Message | None, bytes] = (None, b"")
+        self._links: dict[tuple[Role, str], PeerClient] = {}  # By peer and message kind.
+        self._last_encoded: tuple[peer_messages.Message | None, bytes] = (None, b"")
 
     def discard_pending(self) -> None:
-        """Drop the pending messages."""
-        for link in self._links.values():
-            link.discard_pending()
+        """Discard all queued messages, and ignore outstanding responses."""
+        for client in self._links.values():
+            client.discard_pending()
 
     def close(self) -> None:
         """Close all connections."""
-        for link in self._links.values():
-            link.close()
+        for client in self._links.values():
+            client.close()
 
     def send(self, effect: events.PeerSend, delay: Delay | None) -> None:
-        """Send a message, after the delay that a fault has set."""
+        """Send a message to a peer, optionally after a simulated network delay."""
         kind = effect.message.kind
-        link = self._links.get((effect.to, kind)) or self._link(effect.to, kind)
-        message, content = self._sent
-        # Both peers usually get the same message, which may be a whole table: encode it once.
-        if message is not effect.message:
+        client = self._links.get((effect.to, kind)) or self._link(effect.to, kind)
+        last_message, content = self._last_encoded
+        # Both peers usually get the same message, which may be large, so encode it only once.
+        if last_message is not effect.message:
             content = to_json(peer_messages.encode(effect.message)).encode("ascii")
-            self._sent = effect.message, content
+            self._last_encoded = effect.message, content
         if delay is None:
-            link.send(content)
+            client.send(content)
         else:
-            asyncio.get_running_loop().call_later(sample_delay_s(delay), link.send, content)
+            asyncio.get_running_loop().call_later(sample_delay_s(delay), client.send, content)
 
-    def _link(self, to: Role, kind: str) -> PeerClient:
-        # Heartbeats are small and regular, so that they notice first that a connection is dead. The
-        # other links would only repeat that the peer refuses this node.
-        notices = kind == "heartbeat"
-        link = PeerClient(
-            self._peers[to],
+    def _link(self, role: Role, kind: str) -> PeerClient:
+        """Create and cache the HTTP client for one peer and message kind."""
+        # Heartbeats are small and regular, so they detect a dead connection first. They also report
+        # authentication failures, which the other clients would only duplicate.
+        is_heartbeat = kind == "heartbeat"
+        client = PeerClient(
+            self._peers[role],
             kind,
-            resolver=self._resolvers[to],
+            resolver=self._resolvers[role],
             max_queued=SEND_QUEUE_LIMITS[kind],
             timeout_s=self._timeout_s,
-            on_response=self._deliver,
+            on_response=self._on_response,
             secret=self._secret,
-            on_auth_failure=partial(self._warn_of_refusal, to) if notices else None,
-            stale_timeout_s=self._timeout_s * STALE_TIMEOUT_FRACTION if notices else None,
-            on_reconnected=partial(self._renew_links, to, kind),
+            on_auth_failure=partial(self._log_auth_failure, role) if is_heartbeat else None,
+            stale_timeout_s=self._timeout_s * STALE_TIMEOUT_FRACTION if is_heartbeat else None,
+            on_reconnected=partial(self._reconnect_others, role, kind),
             tls=self._tls,
         )
-        self._links[to, kind] = link
-        return link
+        self._links[role, kind] = client
+        return client
 
-    def _renew_links(self, to: Role, renewed: str) -> None:
-        """Replace the other connections to a peer: one was dead, while a new one works."""
-        for (peer, kind), link in self._links.items():
-            if peer is to and kind != renewed:
-                link.reconnect()
+    def _reconnect_others(self, role: Role, reconnected_kind: str) -> None:
+        """Replace the remaining connections to a peer after one of them turned out to be stale."""
+        for (peer, kind), client in self._links.items():
+            if peer is role and kind != reconnected_kind:
+                client.reconnect()
 
-    def _warn_of_refusal(self, to: Role, tls_error: str) -> None:
-        peer, hint = format_server_name(self._peers[to]), ""
+    def _log_auth_failure(self, role: Role, tls_error: str) -> None:
+        """Log why authentication with a peer failed: a TLS error, the secret or the certificate."""
+        peer = format_server_name(self._peers[role])
+        hint = ""
         if tls_error:
-            text = f"TLS to {peer} fails: {tls_error}"
+            text = f"TLS connection to {peer} failed: {tls_error}"
         elif self._secret:
-            text = f"{peer} refuses this server: they have different secrets"
+            text = f"{peer} rejected this server because they have different secrets"
             hint = " (FAKESERVER_SECRET)"
         else:
-            text = f"{peer} refuses this server: its certificate is for no server of that triad"
-        self._recorder.debug(text)
+            text = f"{peer} rejected this server's certificate, which matches no host in its triad"
+        self._log_writer.debug(text)
         log.warning("%s%s.", text, hint)

@@ -1,4 +1,4 @@
-"""Serve one node on an event loop: open its disk and its port, and close them when it halts."""
+"""Runs one node on an event loop, from opening its storage and port to closing them."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from fakeserver.runtime.storage import open_storage
 from palclient.errors import LicenseFileError
 
 
-def _die() -> None:
-    # On Windows, SIGTERM kills at once.
+def _kill_process() -> None:
+    # Windows has no SIGKILL, but SIGTERM kills immediately there.
     os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))
 
 
@@ -36,35 +36,35 @@ async def run(
     faults: Sequence[Fault] = (),
     on_open: Callable[[NodeCommandHandler], object],
     on_ready: Callable[[], None],
-    crash: Callable[[], object] = _die,
+    crash: Callable[[], object] = _kill_process,
 ) -> NodeExitStatus:
-    """Run a node until it halts. Return at once if its stored state or its license is refused.
+    """Run a node until it halts, or return immediately if its state or license is invalid.
 
-    ``faults`` are played from the start. ``when_open`` gets the object that executes commands.
-    ``die`` ends the node without cleanup.
+    ``faults`` are injected at startup. ``on_open`` receives the command handler. ``crash``
+    terminates the node without cleanup, for failpoints.
     """
     disk = open_storage(settings)
     try:
         runtime = NodeRuntime(settings, disk)
-    except (InvalidStateError, LicenseFileError) as refused:
+    except (InvalidStateError, LicenseFileError) as error:
         disk.close()
         listener.close()
-        return NodeExitStatus(reason=str(refused), exit_code=EXIT_REJECTED)
+        return NodeExitStatus(reason=str(error), exit_code=EXIT_REJECTED)
     driver = runtime.driver
     driver.crash = crash
     server = HttpServer(driver, build_guard(settings), create_server_tls_context(settings))
     commands = NodeCommandHandler(server, runtime)
 
-    async def opened() -> None:
+    async def prepare() -> None:
         for fault in faults:
             await commands.injector.inject(fault)
         on_open(commands)
 
     runtime.record_start()
-    end = await serve(driver, listener, server=server, on_ready=on_ready, on_open=opened)
+    exit_status = await serve(driver, listener, server=server, on_ready=on_ready, on_open=prepare)
     runtime.close()
     await commands.injector.close()
-    return end
+    return exit_status
 
 
 async def serve(
@@ -75,17 +75,20 @@ async def serve(
     on_open: Callable[[], Awaitable[None]] | None = None,
     server: HttpServer | None = None,
 ) -> NodeExitStatus:
-    """Serve ``driver`` on ``listener`` until it halts. Call ``when_open`` before it starts."""
+    """Serve a node over HTTP until it halts.
+
+    ``on_open`` runs once the port is open, and ``on_ready`` once the node has started.
+    """
     server = server or HttpServer(driver)
     await server.open(listener)
-    # A node that is stopped hands over first (E6).
+    # Stop gracefully on SIGTERM or SIGINT, so that a master can hand over first.
     with on_termination(partial(asyncio.get_running_loop().call_soon_threadsafe, driver.stop)):
         if on_open is not None:
             await on_open()
         driver.handle(Tick())
         on_ready()
-        end = await driver.wait_halted()
-        # The server first: its last replies still use the driver.
+        exit_status = await driver.wait_halted()
+        # Close the server first, because its last responses still use the driver.
         await server.close()
         await driver.close()
-    return end
+    return exit_status

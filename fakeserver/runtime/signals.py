@@ -1,4 +1,4 @@
-"""The signals that end a node, or a command that runs a triad."""
+"""Termination signal handling for nodes, and for commands that run a triad."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from queue import Empty, SimpleQueue
 def on_termination(stop: Callable[[], object]) -> Iterator[None]:
     """Call ``stop`` on SIGTERM and SIGINT, and restore the previous handlers after the block.
 
-    Does nothing outside the main thread: the surrounding program then handles its own signals.
+    Does nothing outside the main thread, where the host application handles signals.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    numbers = (signal.SIGTERM, signal.SIGINT)
-    before = [signal.signal(number, lambda *_: stop()) for number in numbers]
+    signums = (signal.SIGTERM, signal.SIGINT)
+    previous_handlers = [signal.signal(signum, lambda *_: stop()) for signum in signums]
     # The parent may have blocked them.
     if sys.platform != "win32":
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, signums)
     try:
         yield
     finally:
-        for number, handler in zip(numbers, before, strict=True):
-            signal.signal(number, handler)
+        for signum, handler in zip(signums, previous_handlers, strict=True):
+            signal.signal(signum, handler)
 
 
-def wait_for_stop(ended: SimpleQueue[None]) -> None:
-    """Wait for an entry. A signal handler that sets an ``Event`` instead can deadlock."""
-    # On Windows a wait without a limit keeps the process from handling signals.
+def wait_for_stop(stop_queue: SimpleQueue[None]) -> None:
+    """Block until ``stop_queue`` has an item. An ``Event`` could deadlock in a signal handler."""
+    # On Windows, waiting without a timeout would block signal handling.
     while True:
         with suppress(Empty):
-            return ended.get(timeout=0.5)
+            return stop_queue.get(timeout=0.5)

@@ -1,4 +1,4 @@
-"""The lines of a node's state files: a checksum, a space and JSON."""
+"""The line format of a node's state files: a CRC-32, a space and JSON."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from zlib import crc32
 from palserver.model.json_fields import to_json
 
 FORMAT = 3
-FIRST_FORMAT = 1  # see `migration`; format 2 was never released
+FIRST_FORMAT = 1  # See `migration`. Format 2 was never released.
 
 
 class InvalidStateError(Exception):
-    """The stored state is not this node's, or was altered. The message is for the user."""
+    """The stored state is corrupt or unusable by this node. The message is shown to the user."""
 
 
 def encode_line(value: object, *, width: int = 0) -> bytes:
@@ -27,19 +27,19 @@ def encode_line(value: object, *, width: int = 0) -> bytes:
 
 
 def verify_checksum(line: bytes) -> bytes | None:
-    """Return the JSON of a line, or None if the line is incomplete."""
+    """Return a line's JSON payload, or None if the line is incomplete or corrupt."""
     content = line[9:-1]
     return content if line[:9] == b"%08x " % crc32(content) and line[-1:] == b"\n" else None
 
 
 def decode_line(line: bytes) -> Any:
-    """Decode a line of `encode_line`, an object. Return None if it is incomplete."""
+    """Decode the output of `encode_line`, or return None if it is incomplete or corrupt."""
     content = verify_checksum(line)
     return None if content is None else json.loads(content)
 
 
 def write_all(file: BinaryIO, content: bytes) -> None:
-    """Write in one piece, or raise OSError."""
+    """Write ``content`` in a single call, raising OSError on a short write."""
     written = file.write(content)
     if written != len(content):
         reason = f"only {written} of {len(content)} bytes could be written"
@@ -47,29 +47,29 @@ def write_all(file: BinaryIO, content: bytes) -> None:
 
 
 def check_format(fields: Mapping[str, object], path: Path) -> None:
-    """Raise StateRefused for a format that this version cannot read."""
+    """Raise InvalidStateError if this version cannot read the file's format."""
     if fields.get("format") not in (FIRST_FORMAT, FORMAT):
         raise InvalidStateError(
-            f"The state in {path} has format {fields.get('format')!r}, of another version; this one"
-            f" reads format {FORMAT}. Use the version that wrote it, or another folder."
+            f"The state in {path} has format {fields.get('format')!r}, but this version reads"
+            f" format {FORMAT}. Use the version that wrote it, or a different state directory."
         )
 
 
 def check_format_and_cluster(fields: Mapping[str, object], path: Path, *, cluster: str) -> None:
-    """Raise StateRefused for the state of another cluster or of another version."""
+    """Raise InvalidStateError if the file has an unsupported format or another cluster's ID."""
     check_format(fields, path)
     if fields.get("cluster") != cluster:
         raise InvalidStateError(
-            f"The state in {path} belongs to cluster {fields.get('cluster')!r}; this node is one of"
+            f"The state in {path} belongs to cluster {fields.get('cluster')!r}, but this node is in"
             f" cluster {cluster!r}."
         )
 
 
-def fsync_directory(folder: Path) -> None:
-    """Flush a folder, so that a rename survives a power cut. Not needed on Windows."""
+def fsync_directory(directory: Path) -> None:
+    """Flush a directory, so that a rename survives a power failure. Not needed on Windows."""
     if os.name == "nt":
         return
-    descriptor = os.open(folder, os.O_RDONLY)
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

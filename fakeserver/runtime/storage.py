@@ -1,7 +1,4 @@
-"""The folder of a node: its ballot, its lock, and the log of its seat table (E7).
-
-The ballot is replaced as a whole and always flushed. The log is a `TableLogFile`.
-"""
+"""A node's state directory: its ballot (term and vote), lock file and table log (E7)."""
 
 from __future__ import annotations
 
@@ -33,22 +30,22 @@ from palserver.model.roles import Role
 BALLOT_FILE = "ballot.json"
 TABLE_FILE = "table.log"
 LOCK_FILE = "claim"
-BALLOT_BYTES = 512  # three times the usual size; constant, so that one ballot can overwrite another
+BALLOT_BYTES = 512  # Three times the usual size. Padding lets a ballot be overwritten in place.
 
 
 class NodeStorage:
-    """The files of one node, in a folder of its own. Writing blocks, and raises OSError on failure.
+    """Reads and writes a node's state directory. Writes block, and raise OSError on failure.
 
     Args:
-        boot: the result of ``clock.boot_name()``.
-        is_persistent: False if the files need not survive a power cut. Then nothing is flushed;
-            a flush can take as long as an election.
-        role: the role that the state must belong to; None for any.
+        boot: The current `clock.boot_id`.
+        is_persistent: False to skip flushing, which can take as long as an election, when the files
+            need not survive a power failure.
+        role: The role that the state must belong to, or None for any.
     """
 
     def __init__(
         self,
-        folder: Path,
+        state_dir: Path,
         *,
         cluster: str,
         boot: str,
@@ -56,52 +53,53 @@ class NodeStorage:
         is_persistent: bool = True,
         role: str | None = None,
     ) -> None:
-        self._folder = folder
-        self._boot = boot
+        """Create the state directory if needed. Its files are not read until `load`."""
+        self._state_dir = state_dir
+        self._boot_id = boot  # Detects reboots, which may lose unflushed writes.
         self._cluster = cluster
         self._role = role
         self._is_persistent = is_persistent
-        self._files: dict[str, BinaryIO] = {}  # open until ``close``
+        self._open_files: dict[str, BinaryIO] = {}
         header = {"format": FORMAT, "cluster": cluster, "boot": boot, "fsync": fsync}
-        self.table = TableLogFile(folder / TABLE_FILE, header=header, fsync=fsync)
-        self.ballot: SaveBallot | None = None  # as it is on the disk
-        self.is_full = False  # set by a fault (F): every write fails as on a full disk
-        folder.mkdir(parents=True, exist_ok=True)
+        self.table = TableLogFile(state_dir / TABLE_FILE, header=header, fsync=fsync)
+        self.ballot: SaveBallot | None = None  # The last persisted term and vote.
+        self.is_full = False  # Set by fault injection to make writes fail with ENOSPC.
+        state_dir.mkdir(parents=True, exist_ok=True)
 
     @property
     def term(self) -> int:
-        """The term on the disk."""
+        """The persisted term."""
         return self.ballot.term if self.ballot else 0
 
     def load(self) -> DiskImage:
-        """Load the state of the last run, and lock it for this object.
+        """Lock the state directory, and load the ballot (term and vote) and the seat table.
 
-        Raises StateRefused if the state is in use, was altered, or belongs to another cluster,
+        Raises InvalidStateError if the state is in use, is corrupt, or belongs to another cluster,
         another node or a newer version.
         """
-        self._files[LOCK_FILE] = _claim(self._folder)
+        self._open_files[LOCK_FILE] = _lock_state_dir(self._state_dir)
         self.ballot = ballot = self._load_ballot()
-        # Also without a ballot: the log of a newer version must not be started anew.
-        table_format = read_format(self._folder / TABLE_FILE)
+        # Check the format even without a ballot, to avoid overwriting a newer version's log.
+        table_format = read_format(self._state_dir / TABLE_FILE)
         if ballot is None:
             return DiskImage()
         if table_format == FIRST_FORMAT:
-            migrate_table(self._folder / TABLE_FILE)
-        header, table, torn = self.table.load()
-        rebooted = not is_same_boot(str(header.get("boot")), self._boot)
-        unflushed = header.get("fsync") is not True
-        may_lack = torn or (unflushed and rebooted)
+            migrate_table(self._state_dir / TABLE_FILE)
+        header, table, has_torn_tail = self.table.load()
+        has_rebooted = not is_same_boot(str(header.get("boot")), self._boot_id)
+        was_fsync_off = header.get("fsync") is not True
+        may_lack_records = has_torn_tail or (was_fsync_off and has_rebooted)
         return DiskImage(
             ballot=ballot,
             records=tuple(table.records.values()),
             lineage=table.lineage,
-            may_lack_records=may_lack,
+            may_lack_records=may_lack_records,
             logged=table.log_record_count,
         )
 
     def save_ballot(self, ballot: SaveBallot) -> None:
-        """Replace the ballot. It is flushed to the disk on return (E7) if ``is_persistent``."""
-        # It may say that the log is complete, which must then be true after a power cut (E2).
+        """Write the term and vote to disk. With ``is_persistent``, they are durable on return."""
+        # Flush the log first, because the ballot may declare that no records are missing.
         self.flush()
         self._raise_if_full()
         voted_for = ballot.voted_for and ballot.voted_for.value
@@ -111,32 +109,33 @@ class NodeStorage:
             self._replace_ballot(content)
         else:
             self._overwrite_ballot(content)
-        self.ballot, self._cluster = ballot, ballot.cluster
+        self.ballot = ballot
+        self._cluster = ballot.cluster
 
     def ballot_after_reset(self, term: int) -> SaveBallot:
-        """Return the ballot that a reset leaves: the same cluster, this term, no vote."""
+        """Return the ballot to use after a reset: the same cluster, a new term and no vote."""
         old = self.ballot
         cluster, incarnation = (old.cluster, old.incarnation) if old else (self._cluster, 0)
         return SaveBallot(cluster=cluster, term=term, voted_for=None, incarnation=incarnation)
 
     def open_log(self, *, is_new: bool = False) -> None:
-        """Continue the log of the seat table, or start a new one."""
+        """Open the table log for appending, truncating it if ``is_new`` is set."""
         self._raise_if_full()
         self.table.open(is_new=is_new)
 
     def append(self, entry: LogEntry) -> None:
-        """Append an entry to the log, in one write. `flush` makes it survive a power cut."""
+        """Append an entry to the log in one write. It is not durable until `flush`."""
         self._raise_if_full()
         self.table.append(entry)
 
     def flush(self) -> None:
-        """Flush the log, with ``fsync``."""
+        """Flush the log to disk, if its contents must be durable."""
         self.table.flush()
 
     def close(self) -> None:
         """Close the files."""
-        for name in tuple(self._files):
-            self._files.pop(name).close()
+        for name in tuple(self._open_files):
+            self._open_files.pop(name).close()
         self.table.close()
 
     def _raise_if_full(self) -> None:
@@ -144,44 +143,48 @@ class NodeStorage:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _overwrite_ballot(self, content: bytes) -> None:
-        """Overwrite a file with content of the same length, in one write that SIGKILL cannot split.
+        """Overwrite the term and vote file in place, with one write that SIGKILL cannot split.
 
-        Replacing the file by a rename is slow, because ext4 flushes the new file first.
+        This avoids a rename, which is slow because ext4 flushes the new file first. It falls back
+        to a rename if the length has changed.
         """
-        if BALLOT_FILE not in self._files:
-            self._files[BALLOT_FILE] = open(self._folder / BALLOT_FILE, "r+b", buffering=0)  # noqa: SIM115
-        file = self._files[BALLOT_FILE]
+        if BALLOT_FILE not in self._open_files:
+            self._open_files[BALLOT_FILE] = open(self._state_dir / BALLOT_FILE, "r+b", buffering=0)  # noqa: SIM115
+        file = self._open_files[BALLOT_FILE]
         if os.fstat(file.fileno()).st_size != len(content):
-            self._files.pop(BALLOT_FILE).close()
+            self._open_files.pop(BALLOT_FILE).close()
             self._replace_ballot(content)
             return
         file.seek(0)
         write_all(file, content)
 
     def _replace_ballot(self, content: bytes) -> None:
-        path, fresh = self._folder / BALLOT_FILE, self._folder / f"{BALLOT_FILE}.new"
-        with open(fresh, "wb", buffering=0) as file:
+        """Atomically replace the term and vote file."""
+        path = self._state_dir / BALLOT_FILE
+        temp_path = self._state_dir / f"{BALLOT_FILE}.new"
+        with open(temp_path, "wb", buffering=0) as file:
             write_all(file, content)
             if self._is_persistent:
                 os.fsync(file.fileno())
-        fresh.replace(path)
+        temp_path.replace(path)
         if self._is_persistent:
-            fsync_directory(self._folder)
+            fsync_directory(self._state_dir)
 
     def _load_ballot(self) -> SaveBallot | None:
-        path = self._folder / BALLOT_FILE
+        """Read the stored term and vote, if any, and verify that they belong to this node."""
+        path = self._state_dir / BALLOT_FILE
         try:
             content = path.read_bytes()
         except FileNotFoundError:
             return None
         fields = decode_line(content)
         if not isinstance(fields, dict):
-            raise InvalidStateError(f"The state in {path} was altered: its checksum does not fit.")
+            raise InvalidStateError(f"The state in {path} is corrupt: its checksum is invalid.")
         check_format_and_cluster(fields, path, cluster=self._cluster)
-        found = fields.get("role")
-        if self._role and found not in (None, self._role):
+        stored_role = fields.get("role")
+        if self._role and stored_role not in (None, self._role):
             raise InvalidStateError(
-                f"The state in {path} is that of the {found} of this cluster; this node is the"
+                f"The state in {path} belongs to the {stored_role}, but this node is the"
                 f" {self._role}."
             )
         voted_for = fields["voted_for"]
@@ -195,7 +198,7 @@ class NodeStorage:
 
 
 def open_storage(settings: NodeSettings) -> NodeStorage:
-    """Return the storage of a node."""
+    """Create the storage for the state directory given in a node's settings."""
     return NodeStorage(
         Path(settings.folder),
         cluster=settings.cluster,
@@ -206,19 +209,19 @@ def open_storage(settings: NodeSettings) -> NodeStorage:
     )
 
 
-def _claim(folder: Path) -> BinaryIO:
-    """Open and lock a file. The kernel releases the lock when the process ends for any reason."""
-    file = open(folder / LOCK_FILE, "wb")  # noqa: SIM115 - held until ``close``
+def _lock_state_dir(state_dir: Path) -> BinaryIO:
+    """Take the directory's lock, which the kernel releases even if the process crashes."""
+    file = open(state_dir / LOCK_FILE, "wb")  # noqa: SIM115 - held until ``close``
     if not try_lock(file):
         file.close()
-        raise InvalidStateError(f"The state in {folder} is in use by another node.")
+        raise InvalidStateError(f"The state in {state_dir} is in use by another node.")
     return file
 
 
-def read_cluster_id(folder: Path) -> str | None:
-    """Return the cluster of the state in ``folder``, or None if it cannot be read."""
+def read_cluster_id(state_dir: Path) -> str | None:
+    """Return the cluster ID stored in ``state_dir``, or None if it cannot be read."""
     try:
-        fields = decode_line((folder / BALLOT_FILE).read_bytes())
+        fields = decode_line((state_dir / BALLOT_FILE).read_bytes())
     except OSError:
         return None
     cluster = fields.get("cluster") if isinstance(fields, dict) else None

@@ -1,10 +1,10 @@
-"""The log of the seat table as a file (E7).
+"""The seat table's append-only log file (E7).
 
-A header starts each run of the node, and each entry adds one line. A crash can leave an incomplete
-last line. Then the node waits longer before it votes (E2). Any other unreadable content is refused.
+Each run of the node appends a header, followed by one line per entry. A crash can leave a torn last
+line, in which case the node waits longer before voting (E2). Any other corruption is an error.
 
-When the log has grown, the table is copied to a second file, a few records at a time. Meanwhile
-each entry goes to both files. Then the second one replaces the first.
+Compaction copies the table to a second file in small batches. New entries go to both files until
+the copy replaces the log.
 """
 
 from __future__ import annotations
@@ -35,99 +35,103 @@ READ_BATCH_BYTES = 128 * 1024
 """The size of a batch of lines that are read and parsed together."""
 
 COMPACTION_BATCH_SIZE = 200
-"""Records that one step of a copy writes: a millisecond or two."""
+"""The number of records per compaction step, which takes a millisecond or two."""
 
 
 class TableLogFile:
-    """One log. Every method but `flush_copy` is called from the node's own thread.
+    """Reads, appends to and compacts the log. Only `flush_copy` may run on another thread.
 
     Args:
-        header: What the first line of each run says: format, cluster, boot, fsync.
-        fsync: Flush each entry.
+        header: The fields of each run's first line: format, cluster, boot and fsync.
+        fsync: Whether to flush every entry to disk.
     """
 
     def __init__(self, path: Path, *, header: Mapping[str, object], fsync: bool) -> None:
+        """Set up an append-only log at ``path``, without opening it yet."""
         self._path = path
         self._header = header
         self._fsync = fsync
         self._file: BinaryIO | None = None
-        self._whole_bytes = 0
+        self._valid_bytes = 0  # The length of the log without any torn tail.
         self._is_dirty = False
-        self._copy: BinaryIO | None = None
-        self._to_copy: Sequence[Record] = ()
-        self._copied = 0
-        self._lineage: Lineage = ()
-        # Whether the log has had borrowed seats, and whether they must still be flushed.
-        self._has_borrowed = self._must_flush = False
+        # The state of the compaction in progress.
+        self._compacted_file: BinaryIO | None = None
+        self._records_to_copy: Sequence[Record] = ()
+        self._copied_count = 0
+        self._lineage: Lineage = ()  # The last logged operation of each term.
+        # Seats borrowed for offline use outlast a reboot, so they are flushed even without `fsync`.
+        self._has_borrowed_seats = self._force_fsync = False
 
     # --- reading ----------------------------------------------------------------------------------
 
     def load(self) -> tuple[Mapping[str, object], TableLogReplayer, bool]:
-        """Return the newest header, the table, and whether the end of the log is missing."""
-        log, header = TableLogReplayer(), dict[str, object]()
-        self._whole_bytes = number = 0
+        """Replay the log. Return its last header, the table, and whether the tail is torn."""
+        replayer = TableLogReplayer()
+        header = dict[str, object]()
+        self._valid_bytes = line_count = 0
         size = self._path.stat().st_size if self._path.exists() else 0
-        for lines in _some_lines(self._path) if size else ():
-            contents = [content for line in lines if (content := verify_checksum(line)) is not None]
-            if len(contents) < len(lines):
+        for lines in _read_line_batches(self._path) if size else ():
+            payloads = [content for line in lines if (content := verify_checksum(line)) is not None]
+            if len(payloads) < len(lines):
                 bad = next(
                     index for index, line in enumerate(lines) if verify_checksum(line) is None
                 )
-                if self._whole_bytes + sum(map(len, lines[: bad + 1])) < size:
+                if self._valid_bytes + sum(map(len, lines[: bad + 1])) < size:
                     raise InvalidStateError(
-                        f"The state in {self._path} was altered: line {number + bad + 1} does not"
-                        " fit its checksum."
+                        f"The state in {self._path} is corrupt: line {line_count + bad + 1} has an"
+                        " invalid checksum."
                     )
-            for fields in _parsed(contents):
+            for fields in _parse_lines(payloads):
                 if "format" in fields:
-                    # The cluster is not checked: a fresh node begins its log before it adopts one.
+                    # A header. Its cluster ID is not checked, since a new node may adopt another.
                     check_format(fields, self._path)
                     header = fields
                 else:
-                    log.apply(_entry(fields))
-            self._whole_bytes += sum(map(len, lines[: len(contents)]))
-            number += len(lines)
-        # The last run may have been killed between a write and its flush.
-        self._has_borrowed = self._must_flush = has_borrowed_seat(log.records.values())
-        return header, log, self._whole_bytes < size or not header
+                    replayer.apply(_decode_entry(fields))
+            self._valid_bytes += sum(map(len, lines[: len(payloads)]))
+            line_count += len(lines)
+        # Borrowed seats must be durable, and the last run may have crashed before its fsync.
+        self._has_borrowed_seats = self._force_fsync = has_borrowed_seat(replayer.records.values())
+        return header, replayer, self._valid_bytes < size or not header
 
     # --- writing ----------------------------------------------------------------------------------
 
     def open(self, *, is_new: bool) -> None:
-        """Continue the log after its last complete line, or with ``is_new`` from its start."""
+        """Open the log for appending. Truncate any torn tail, or everything if ``is_new``."""
         self.close()
         self._file = open(self._path, "ab", buffering=0)  # noqa: SIM115 - open until ``close``
-        self._file.truncate(0 if is_new else self._whole_bytes)
+        self._file.truncate(0 if is_new else self._valid_bytes)
         write_all(self._file, encode_line(self._header))
         self._is_dirty = True
 
     def append(self, entry: LogEntry) -> None:
-        """Add an entry, in one write."""
+        """Append an entry to the log in one write, and mirror it to any compaction in progress."""
         if self._file is None:
             raise RuntimeError("call `open` before `append`")
-        if isinstance(entry, AdoptPieces):
-            self._must_flush |= self._has_borrowed
+        # Borrowed seats outlast a reboot, so any entry that may affect them must be durable.
+        if isinstance(entry, AdoptPieces):  # Installs a peer's snapshot.
+            self._force_fsync |= self._has_borrowed_seats
         elif has_borrowed_seat(entry.records):
-            self._has_borrowed = self._must_flush = True
-        line = encode_line(_members(entry))
+            self._has_borrowed_seats = self._force_fsync = True
+        line = encode_line(_encode_entry(entry))
         write_all(self._file, line)
         self._is_dirty = True
         if isinstance(entry, AppendRecords):
             self._lineage = entry.lineage
-            if self._copy is not None:
-                # `end_copy` flushes it.
-                write_all(self._copy, line)
+            if self._compacted_file is not None:
+                # `finish_compaction` flushes this.
+                write_all(self._compacted_file, line)
         else:
-            # The copy lacks the earlier pieces, and has what the other node's table replaces.
+            # A peer's snapshot is replacing the table, so the compacted copy is obsolete.
             self.abort_compaction()
 
     def flush(self) -> None:
-        """Flush what was added, if a power cut must not lose it."""
+        """Sync new entries to disk if ``fsync`` is enabled or they affect borrowed seats."""
         if self._file is None:
             return
-        if self._must_flush or (self._fsync and self._is_dirty):
+        if self._force_fsync or (self._fsync and self._is_dirty):
             os.fsync(self._file.fileno())
-        self._is_dirty = self._must_flush = False
+        self._is_dirty = self._force_fsync = False
 
     def close(self) -> None:
         """Close the files."""
@@ -139,64 +143,75 @@ class TableLogFile:
     # --- compaction -------------------------------------------------------------------------------
 
     @property
-    def _copy_path(self) -> Path:
+    def _compacted_path(self) -> Path:
         return self._path.with_name(f"{self._path.name}.new")
 
     def start_compaction(self, records: Sequence[Record], lineage: Lineage) -> bool:
-        """Start to copy the table. Return False if a copy is being made already."""
-        if self._copy is not None:
+        """Start writing ``records`` to a new log. Return False if a compaction is under way."""
+        if self._compacted_file is not None:
             return False
-        self._copy = open(self._copy_path, "wb", buffering=0)  # noqa: SIM115 - see `close`
-        write_all(self._copy, encode_line(self._header))
-        self._to_copy, self._copied, self._lineage = records, 0, lineage
+        self._compacted_file = open(self._compacted_path, "wb", buffering=0)  # noqa: SIM115 - see `close`
+        write_all(self._compacted_file, encode_line(self._header))
+        self._records_to_copy = records
+        self._copied_count = 0
+        self._lineage = lineage
         return True
 
     def copy_next_batch(self) -> bool:
-        """Copy the next records. Return whether there are more."""
-        if self._copy is None:
+        """Copy the next batch to the compacted log, and return whether any records remain."""
+        if self._compacted_file is None:
             return False
-        some = self._to_copy[self._copied : self._copied + COMPACTION_BATCH_SIZE]
-        self._copied += len(some)
-        entry = AppendRecords(records=tuple(some), lineage=self._lineage)
-        write_all(self._copy, encode_line(_members(entry)))
-        return self._copied < len(self._to_copy)
+        batch = self._records_to_copy[
+            self._copied_count : self._copied_count + COMPACTION_BATCH_SIZE
+        ]
+        self._copied_count += len(batch)
+        entry = AppendRecords(records=tuple(batch), lineage=self._lineage)
+        write_all(self._compacted_file, encode_line(_encode_entry(entry)))
+        return self._copied_count < len(self._records_to_copy)
 
     def flush_copy(self) -> None:
-        """Flush the copy, in another thread. `end_copy` then takes no time."""
-        # The copy may have been dropped.
-        with suppress(FileNotFoundError), open(self._copy_path, "r+b") as file:
+        """Sync the compacted log on a worker thread, so that `finish_compaction` is fast."""
+        # The compaction may have been aborted.
+        with suppress(FileNotFoundError), open(self._compacted_path, "r+b") as file:
             os.fsync(file.fileno())
 
     def finish_compaction(self) -> None:
-        """Replace the log by its copy, which has the same state."""
-        # While one copy was flushed, it may have been dropped and another one begun.
-        if self._copy is None or self._file is None or self._copied < len(self._to_copy):
+        """Atomically replace the log with its compacted copy."""
+        # During the background flush, the compaction may have been aborted or restarted.
+        if (
+            self._compacted_file is None
+            or self._file is None
+            or self._copied_count < len(self._records_to_copy)
+        ):
             return
-        # Flush before the rename, or a power cut could leave an incomplete copy as the log.
-        if self._fsync or self._has_borrowed:
-            os.fsync(self._copy.fileno())
+        # Sync before renaming, or a power failure could leave an incomplete log. Borrowed seats
+        # must be durable even when `fsync` is off.
+        if self._fsync or self._has_borrowed_seats:
+            os.fsync(self._compacted_file.fileno())
         # Windows cannot rename an open file.
-        self._copy.close()
+        self._compacted_file.close()
         self._file.close()
-        self._copy, self._to_copy = None, ()
-        self._copy_path.replace(self._path)
+        self._compacted_file = None
+        self._records_to_copy = ()
+        self._compacted_path.replace(self._path)
         self._file = open(self._path, "ab", buffering=0)  # noqa: SIM115 - open until ``close``
-        if self._fsync or self._has_borrowed:
+        if self._fsync or self._has_borrowed_seats:
             fsync_directory(self._path.parent)
 
     def abort_compaction(self) -> None:
-        """Stop copying. The log remains as it is."""
-        if self._copy is not None:
-            self._copy.close()
-            self._copy, self._to_copy = None, ()
-            self._copy_path.unlink(missing_ok=True)
+        """Delete the partial copy, leaving the log unchanged."""
+        if self._compacted_file is not None:
+            self._compacted_file.close()
+            self._compacted_file = None
+            self._records_to_copy = ()
+            self._compacted_path.unlink(missing_ok=True)
 
 
 # --- entries --------------------------------------------------------------------------------------
 
 
-def _members(entry: LogEntry) -> dict[str, object]:
-    """The JSON members of an entry; `_entry` reads them back."""
+def _encode_entry(entry: LogEntry) -> dict[str, object]:
+    """Convert a log entry to a JSON object."""
     if isinstance(entry, AdoptPieces):
         return {"adopted": entry.lineage}
     records = records_to_json(entry.records)
@@ -205,41 +220,39 @@ def _members(entry: LogEntry) -> dict[str, object]:
     return {"since": entry.since, "piece": records}
 
 
-def _some_lines(path: Path) -> Iterator[list[bytes]]:
-    """Read a file in parts. All lines at once would take as much memory as the table."""
+def _read_line_batches(path: Path) -> Iterator[list[bytes]]:
+    """Yield lines in batches, because reading them all would take as much memory as the table."""
     with open(path, "rb") as file:
         while lines := file.readlines(READ_BATCH_BYTES):
             yield lines
 
 
-def _parsed(contents: Sequence[bytes]) -> Iterator[dict[str, Any]]:
-    """Parse the JSON of several lines in one call, in half the time.
-
-    Successive batches of records become one.
-    """
-    for is_batch, entries in groupby(json.loads(b"[%b]" % b",".join(contents)), key=_is_batch):
-        if is_batch:
-            batches = list(entries)
-            records = [record for batch in batches for record in batch["records"]]
-            yield {"records": records, "lineage": batches[-1]["lineage"]}
+def _parse_lines(payloads: Sequence[bytes]) -> Iterator[dict[str, Any]]:
+    """Parse JSON log lines, merging consecutive appends into one entry for faster replay."""
+    for is_append, entries in groupby(json.loads(b"[%b]" % b",".join(payloads)), key=_is_append):
+        if is_append:
+            appends = list(entries)
+            records = [record for entry in appends for record in entry["records"]]
+            # The last entry has the resulting log position ("lineage").
+            yield {"records": records, "lineage": appends[-1]["lineage"]}
         else:
             yield from entries
 
 
-def _is_batch(fields: Mapping[str, Any]) -> bool:
+def _is_append(fields: Mapping[str, Any]) -> bool:
     return "lineage" in fields
 
 
-def _entry(fields: Mapping[str, Any]) -> LogEntry:
+def _decode_entry(fields: Mapping[str, Any]) -> LogEntry:
     if "adopted" in fields:
-        return AdoptPieces(lineage=_lineage(fields["adopted"]))
-    if _is_batch(fields):
+        return AdoptPieces(lineage=_decode_lineage(fields["adopted"]))
+    if _is_append(fields):
         records = records_from_json(fields["records"])
-        return AppendRecords(records=records, lineage=_lineage(fields["lineage"]))
+        return AppendRecords(records=records, lineage=_decode_lineage(fields["lineage"]))
     since = fields["since"] and RecordVersion(*fields["since"])
     records = records_from_json(fields["piece"])
     return AppendPiece(records=records, since=since)
 
 
-def _lineage(value: list[tuple[int, int]]) -> Lineage:
+def _decode_lineage(value: list[tuple[int, int]]) -> Lineage:
     return tuple([RecordVersion(term, op) for term, op in value])

@@ -31,7 +31,7 @@ class Crowded:
     def accept(self) -> tuple[socket.socket, object]:
         """Accept a connection if the listener has closed its reserve."""
         assert self.listener is not None
-        if self.listener._reserve is not None:
+        if self.listener._spare_fd is not None:
             self.refused += 1
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return self.socket.accept()
@@ -66,7 +66,7 @@ def test_without_a_descriptor_a_client_is_refused_or_waits_for_a_closed_connecti
             assert await reader.read() == b"busy"
             writer.close()
         assert (len(closed), crowded.refused) == ((3, 4) if has_room else (0, 1))
-        assert listener._reserve is not None
+        assert listener._spare_fd is not None
         listener.close()
 
     asyncio.run(main())

@@ -13,5 +13,5 @@ def test_an_escaped_question_mark_does_not_start_the_query() -> None:
     exchange = H11Exchange(lambda _path, _headers: 0)
     request = exchange.feed(b"DELETE /v1/checkouts/%3Fx HTTP/1.1\r\nhost: a\r\n\r\n")
     assert request is not None
-    with pytest.raises(codec.Refused, match="must be a UUID"):
+    with pytest.raises(codec.Refused, match="UUID"):
         codec.decode_request(method=request.method, path=request.path, headers=(), body=b"")

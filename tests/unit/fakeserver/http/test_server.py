@@ -242,7 +242,8 @@ def test_a_refusal_does_not_need_the_node() -> None:
             client = await connect()
             client.send("GET /moon HTTP/1.1|host: [::1]")
             status, _, problem = await client.reply()
-            assert (status, problem["detail"]) == (404, "There is nothing at '/moon'.")
+            assert status == 404
+            assert "'/moon'" in str(problem["detail"])
 
     asyncio.run(main())
 
@@ -357,6 +358,6 @@ def test_only_the_hosts_in_a_certificate_say_who_a_peer_is() -> None:
         connection = HttpConnection(HttpServer(Endpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
-            assert NodeRequestGuard(peers={host}).is_peer((), connection._certified) is is_peer
+            assert NodeRequestGuard(peers={host}).is_peer((), connection._cert_names) is is_peer
 
     asyncio.run(main())

@@ -65,7 +65,7 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
             driver.handle_peer_request(VOTE)
         status = driver.status()
         assert (status["state"], status["term"], status["quorum"]) == ("no_quorum", 0, False)
-        assert "The disk of this node is full (No space left on device)" in str(status["detail"])
+        assert "disk is full (No space left on device)" in str(status["detail"])
         runtime.try_resume_after_disk_full()  # the disk is still full
         assert driver.status()["state"] == "no_quorum"
         runtime.disk.is_full = False

@@ -18,11 +18,11 @@ def interrupt(frame, event, argument):
         sys.setprofile(None)
         signal.raise_signal(signal.SIGTERM)
 
-def wait_for(ended, wait=signals.wait_for):
+def wait_for(ended, wait=signals.wait_for_stop):
     sys.setprofile(interrupt)
     wait(ended)
 
-signals.wait_for = wait_for
+signals.wait_for_stop = wait_for
 sys.exit(main(["triad"]))
 """
 

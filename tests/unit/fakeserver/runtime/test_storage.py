@@ -108,7 +108,7 @@ def test_the_state_of_another_node_of_the_cluster_is_refused(
         closing(of("secondary")) as other,
         pytest.raises(
             InvalidStateError,
-            match=r"is that of the primary of this cluster; this node is the secondary\.$",
+            match=r"to the primary, .* the secondary\.$",
         ),
     ):
         other.load()
@@ -273,7 +273,7 @@ def test_an_altered_line_in_the_middle_is_refused(folder: Path) -> None:
     """
     log = folder / "table.log"
     log.write_bytes(log.read_bytes().replace(b'["X",0,', b'["X",9,'))
-    with pytest.raises(InvalidStateError, match=r"table.log was altered: line 2 "):
+    with pytest.raises(InvalidStateError, match=r"table.log is corrupt: line 2 "):
         load(folder)
 
 
@@ -281,14 +281,14 @@ def test_an_altered_ballot_is_refused(folder: Path) -> None:
     """E7: a ballot is replaced as a whole, so a crash cannot cause this."""
     ballot = folder / "ballot.json"
     ballot.write_bytes(ballot.read_bytes().replace(b'"term":7', b'"term":1'))
-    with pytest.raises(InvalidStateError, match=r"ballot.json was altered"):
+    with pytest.raises(InvalidStateError, match=r"ballot.json is corrupt"):
         load(folder)
 
 
 def test_the_state_of_another_cluster_is_refused(folder: Path) -> None:
     """The message names both clusters."""
     with pytest.raises(
-        InvalidStateError, match=r"belongs to cluster 'c1'; this node is one of cluster 'c2'"
+        InvalidStateError, match=r"belongs to cluster 'c1', .* cluster 'c2'"
     ):
         load(folder, cluster="c2")
     assert read_cluster_id(folder) == "c1"
@@ -310,7 +310,7 @@ def test_a_newer_format_is_refused(folder: Path) -> None:
     content = b'{"format":4,"anything":"else"}'
     (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
     with pytest.raises(
-        InvalidStateError, match=r"format 4, of another version; this one reads format 3"
+        InvalidStateError, match=r"format 4, .* reads format 3"
     ):
         load(folder)
 
