@@ -1,23 +1,14 @@
-"""Site configuration: settings, licenses, options, keys and machine identity.
+"""Server configuration: settings, licenses, options, keys and machine identity.
 
-At a start and at each reread, `loaded_files.read_files` reads all files that the `settings` name,
-and returns them as one `Files`. `judgment.judge_change` then says what these files would change for
-seats and clients.
+At startup and on each reread, `files.loader.load_files` loads every file that the settings name.
+`changes.impact.assess_change` then predicts the effect on seats and clients.
 
-Where to change what:
-
-    the settings         settings, settings_slips (warnings of valid values that are mistakes),
-                         etcd_choice (own member of etcd or not), wording (flag or key in messages)
-    reading the files    loaded_files (all together), license_sources (licenses and options),
-                         access_keys, tls, coming_lines (renewals that start later),
-                         client_text (the license as clients get it)
-    this machine         machine (its SERVER line and addresses), late_addresses (as from DHCP),
-                         license_lock (no second server for the same license)
-    judging a change     judgment (the one entry), changes (seats, keys and certificates),
-                         license_terms (all other keywords), reread_plan (what needs a restart),
-                         fingerprint (notices edits on disk)
-    former servers       server_memory (who they are), status_request (asks them),
-                         former_servers (whether this server must hold back for them)
-    across restarts      served_memory (what was served), license_memory and options_memory
-                         (the names of the files)
+    settings         the settings of ``palserver run``
+    settings_lint    warnings about valid values that are probably mistakes
+    etcd_mode        the choice between managed and external etcd
+    message_context  whether messages name a flag or an INI key
+    files/           loading and validating the files
+    host/            this machine's SERVER line, listening addresses and license lock
+    changes/         comparing two configurations
+    split_brain/     waiting for the servers of a previous license to stop
 """

@@ -1,7 +1,7 @@
-"""Adapt warnings and errors to the way in which a server is set up.
+"""Adapt warnings and errors to how the server is configured.
 
-Messages name a setting by its command-line flag, such as ``--listen``. When the server has a
-settings file, they are reworded to name the setting as it is written there, such as ``listen``.
+Messages refer to a setting by its command-line flag, such as ``--listen``. If the server has a
+settings file, they are reworded to use the INI key, such as ``listen``.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from palclient.errors import PalError
 from palclient.platforms.ownership import get_current_account
 from palserver.config.settings import Settings
 
-# A flag between backticks belongs to a command. A value is a placeholder, a number or a role.
+# Text in backticks is a command and is left alone. A value is a placeholder, a number or a role.
 _FLAG = re.compile(
     r"`[^`]*`|(?<![^\s(])--(?P<key>[a-z][a-z-]*)"
     r"(?: (?P<value>[A-Z]{3,}(?:,[A-Z]+)*\b|\d+(?:\.\d+)*|primary|secondary|tertiary))?"
@@ -22,21 +22,21 @@ _FLAG = re.compile(
 
 
 def replace_flags_with_ini_keys(text: str, settings: Settings) -> str:
-    """Reword a message so that it names lines of the settings file instead of command-line flags.
+    """Reword a message to refer to the settings file, if there is one, instead of to flags.
 
-    For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". The message
-    is unchanged if the server has no settings file.
+    For example, "Add --listen 0.0.0.0" becomes "Add listen = 0.0.0.0 in palserver.ini". Only the
+    last flag is followed by the file name.
     """
     if not settings.config:
         return text
     flags = [
-        each for each in _FLAG.finditer(text) if settings.is_controlled_by_ini(each["key"] or "")
+        match for match in _FLAG.finditer(text) if settings.is_controlled_by_ini(match["key"] or "")
     ]
-    place = f" in {settings.config.name}"
+    file_suffix = f" in {settings.config.name}"
     for flag in reversed(flags):
         setting = " = ".join(filter(None, flag.groups()))
-        text = f"{text[: flag.start()]}{setting}{place}{text[flag.end() :]}"
-        place = ""
+        text = f"{text[: flag.start()]}{setting}{file_suffix}{text[flag.end() :]}"
+        file_suffix = ""
     return text
 
 
@@ -54,7 +54,7 @@ def reword_errors(settings: Settings) -> Iterator[None]:
         message = replace_flags_with_ini_keys(error.message, settings)
         # An administrator can read the file, and does not see why the service cannot.
         if (
-            _is_denied(error)
+            _caused_by_permission_error(error)
             and (who := f" The account is {get_current_account()}.") not in message
         ):
             message += who
@@ -63,5 +63,7 @@ def reword_errors(settings: Settings) -> Iterator[None]:
         raise
 
 
-def _is_denied(error: BaseException | None) -> bool:
-    return error is not None and (isinstance(error, PermissionError) or _is_denied(error.__cause__))
+def _caused_by_permission_error(error: BaseException | None) -> bool:
+    return error is not None and (
+        isinstance(error, PermissionError) or _caused_by_permission_error(error.__cause__)
+    )

@@ -1,8 +1,8 @@
-"""The settings of ``palserver run``, and which of them a running server can change.
+"""The settings of ``palserver run``, and which of them can change without a restart.
 
-A new setting needs a command-line flag in ``cli.run.add_arguments``, and a field of the same name
-in `Settings`. It can then be set in ``palserver.ini`` too. Add it to `RELOADABLE_SETTINGS` if it needs no
-restart.
+To add a setting, add a flag in ``cli.run.add_arguments`` and a field of the same name in
+`Settings`. That also makes it available in ``palserver.ini``. If it needs no restart, add it to
+`RELOADABLE_SETTINGS`.
 """
 
 from __future__ import annotations
@@ -19,25 +19,20 @@ DEFAULT_TTL_S = 120.0
 DEFAULT_WARN_DAYS = 30
 
 SERVER_KEY_FILE = "server.pem"
-"""The name of the file with a server's private signing key.
-
-``palserver init`` writes it, and a server looks for it beside its license.
-"""
+"""The server's private signing key. Written by ``palserver init``; expected next to the license."""
 
 RELOADABLE_SETTINGS = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
-"""The settings that a reread puts in force; see `merge_reloadable_settings`. All others wait for a restart."""
+"""The settings that a reread always applies. See `merge_reloadable_settings`."""
 
 
 class SettingsOrigin(NamedTuple):
-    """Where the settings came from, and how to read them again.
+    """Where the settings came from, and how to reload them.
 
     Attributes:
-        flags: The names of the settings that were given on the command line.
-        replaced_keys: The names of the settings in the settings file that have no effect, because
-            the command line gives them another value.
-        reload: A function that reads the settings file again, and returns the new settings. Its
-            argument is a list of further command-line arguments, which override the original ones.
-            It blocks, and raises ConfigError.
+        flags: The names of the settings given on the command line.
+        overridden_keys: The INI keys that the command line overrides with a different value.
+        reload: Reloads the settings file. Takes extra command-line arguments, which override the
+            original ones. Blocks, and raises ConfigError.
     """
 
     flags: Collection[str]
@@ -47,15 +42,16 @@ class SettingsOrigin(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of a server: one field for each flag of ``palserver run``. Paths are absolute.
+    """A server's settings, with one field per flag of ``palserver run``. Paths are absolute.
+
+    The field names determine the keys of ``palserver.ini``, so they must not change.
 
     Attributes:
-        license: The file or folder of the first ``--license``.
-        more_licenses: The values of all further ``--license`` flags.
-        overridden: The paths that are ignored because their flag was given again, each with that
-            flag. For example, ``--options a.opt --options b.opt`` ignores ``a.opt``.
-        with_etcd: Whether the server runs its own member of etcd. None if no setting says so;
-            `choose_etcd` then decides by the license.
+        license: The file or directory given by the first ``--license``.
+        more_licenses: The values of any additional ``--license`` flags.
+        overridden: The (flag, path) pairs that are ignored because the flag was repeated. For
+            example, ``--options a.opt --options b.opt`` ignores ``a.opt``.
+        with_etcd: Whether to use managed etcd. If None, `resolve_etcd_mode` decides.
     """
 
     config: Path | None = None
@@ -94,68 +90,60 @@ class Settings:
 
     @property
     def uses_etcd(self) -> bool:
-        """Whether the server is set to use etcd, either its own member or an external etcd."""
+        """Whether managed or external etcd is configured."""
         return self.with_etcd or bool(self.etcd)
 
     @property
     def warning_period_s(self) -> float:
-        """How many seconds before a license or certificate ends the warnings begin."""
+        """How long in advance to warn that a license or certificate will expire."""
         return (DEFAULT_WARN_DAYS if self.warn_days is None else self.warn_days) * 24 * HOUR_S
 
     @property
     def override_warnings(self) -> list[str]:
-        """Return a warning for each line of the settings file that the command line overrides.
+        """A warning for each key in the settings file that the command line overrides.
 
-        ``state-dir`` is left out, since `state_dir_alerts` has a warning of its own for it.
+        ``state-dir`` is skipped, because `lint_state_dir` has a more specific warning.
         """
         return [
-            f"{key} in {self.config} has no effect, since a flag of the command outranks it."
-            " For a service, repeat `palserver service --install` without that flag."
+            f"{key} in {self.config} has no effect because a command-line flag overrides it."
+            " For a service, rerun `palserver service --install` without that flag."
             for key in (self.origin.overridden_keys if self.origin else ())
             if key != "state-dir"
         ]
 
     def is_controlled_by_ini(self, key: str) -> bool:
-        """Return whether the settings file decides the setting named ``key``, such as ``listen``.
-
-        It does if the server has a settings file, and no command-line flag overrides that setting.
-        """
+        """Return whether there is a settings file, and no flag overrides its ``key``."""
         flags = self.origin.flags if self.origin else ()
         return bool(self.config) and key in INI_KEYS and key.replace("-", "_") not in flags
 
     def as_dict(self) -> dict[str, Any]:
-        """Return all settings as a dictionary, such as ``{"ttl": 30.0, "state_dir": ...}``.
-
-        The entry ``license`` is a tuple with the paths of all ``--license`` flags.
-        """
-        values = {each.name: getattr(self, each.name) for each in fields(self)}
+        """Return the settings by field name, with all license paths as a tuple in ``license``."""
+        values = {setting.name: getattr(self, setting.name) for setting in fields(self)}
         del values["more_licenses"], values["overridden"], values["origin"]
         return values | {"license": self.licenses, "with_etcd": bool(self.with_etcd)}
 
     def paths(self) -> list[Path]:
-        """Return the files and folders that the settings name, except for the state folder."""
-        values = [getattr(self, each.name) for each in fields(self) if each.name != "state_dir"]
-        return [*self.more_licenses, *(each for each in values if isinstance(each, Path))]
+        """Return all configured files and directories, except the state directory."""
+        values = [
+            getattr(self, setting.name) for setting in fields(self) if setting.name != "state_dir"
+        ]
+        return [*self.more_licenses, *(value for value in values if isinstance(value, Path))]
 
 
 INI_KEYS = tuple(
-    each.name.replace("_", "-")
-    for each in fields(Settings)
-    if each.name not in {"config", "more_licenses", "overridden", "origin"}
+    setting.name.replace("_", "-")
+    for setting in fields(Settings)
+    if setting.name not in {"config", "more_licenses", "overridden", "origin"}
 )
-"""The names of the settings that the settings file may contain, such as ``state-dir``."""
+"""The valid keys of the settings file, such as ``state-dir``."""
 
 
 def merge_reloadable_settings(running: Settings, new: Settings) -> Settings:
-    """Return the settings that a running server has after a reread.
-
-    Settings that can change without a restart get their values from ``wanted``, the newly read
-    settings. All others keep their values from ``running``.
-    """
+    """Return ``running``, updated with the ``new`` values that can be applied without a restart."""
     names = [*RELOADABLE_SETTINGS]
-    if new.server_key:  # without a restart, a server never stops signing its answers
+    if new.server_key:  # Disabling response signing requires a restart.
         names.append("server_key")
-    if running.tls_cert and new.tls_cert:  # nor does it begin or end TLS
+    if running.tls_cert and new.tls_cert:  # So does enabling or disabling TLS.
         names += ["tls_cert", "tls_key"]
     return replace(running, origin=new.origin, **{name: getattr(new, name) for name in names})
 
@@ -181,13 +169,15 @@ def format_setting(value: object) -> str:
     return "the default" if value is None else f"{value:g}" if type(value) is float else str(value)
 
 
-def strip_directories(text: str, settings: Settings, *more: str | None) -> str:
-    """Return a message with bare file names in place of paths, so that clients may see it.
+def strip_directories(text: str, settings: Settings, *extra_paths: str | None) -> str:
+    """Shorten the paths in a message to file names, to hide the directory layout from clients.
 
-    The folders of the paths in the settings are removed, and the folders of the paths in ``more``.
+    This covers the paths in ``settings`` and ``extra_paths``.
     """
-    paths = [*settings.paths(), *(Path(each) for each in more if each)]
-    folders = {str(folder) for path in paths for folder in (path, *path.parents) if folder.name}
-    for folder in sorted(folders, key=len, reverse=True):
-        text = text.replace(folder + os.sep, "")
+    paths = [*settings.paths(), *(Path(path) for path in extra_paths if path)]
+    directories = {
+        str(directory) for path in paths for directory in (path, *path.parents) if directory.name
+    }
+    for directory in sorted(directories, key=len, reverse=True):
+        text = text.replace(directory + os.sep, "")
     return text

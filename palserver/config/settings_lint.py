@@ -1,8 +1,7 @@
-"""Warn of settings that are valid, but do not do what the administrator must have meant.
+"""Warn about settings that are valid but probably mistaken.
 
-An example is ``state-dir = ~/state``, which makes a folder with the name ``~``. Such a value is
-neither refused nor corrected, since a server that has run with it has stored its seats in that very
-folder.
+For example, ``state-dir = ~/state`` creates a directory named ``~``. Such a value is neither
+rejected nor corrected, because the server may already have stored its seats there.
 """
 
 from __future__ import annotations
@@ -17,16 +16,18 @@ from palclient.text.lexical import parse_ipv6
 from palserver.config.settings import INI_KEYS, Settings
 from palserver.model.alerts import Alert
 
-_GLUED = "If two settings share a line, give each its own."
+_SEPARATE_LINES_ADVICE = "Make sure that each setting is on its own line."
 
-_match_name = re.compile(r"(?![\w.-]{255})[\w-]{1,63}(?:\.[\w-]{1,63})*\.?", re.ASCII).fullmatch
-_find_unexpanded = re.compile(r"^~[\w.-]*|\$(?:env:|\{)?[A-Za-z_]\w*\}?|%[A-Za-z_][\w()]*%").search
-_find_key = re.compile(rf"(?:{'|'.join(INI_KEYS).replace('-', '[-_]')})\s*=").search
+_match_hostname = re.compile(r"(?![\w.-]{255})[\w-]{1,63}(?:\.[\w-]{1,63})*\.?", re.ASCII).fullmatch
+_find_unexpanded_variable = re.compile(
+    r"^~[\w.-]*|\$(?:env:|\{)?[A-Za-z_]\w*\}?|%[A-Za-z_][\w()]*%"
+).search
+_find_ini_assignment = re.compile(rf"(?:{'|'.join(INI_KEYS).replace('-', '[-_]')})\s*=").search
 
 
 def is_bare_host(text: str) -> bool:
-    """Return whether a text is a bare host name or IP address, without a scheme, port or path."""
-    return bool(_match_name(text) or parse_ipv6(text.strip("[]")))
+    """Return whether ``text`` is a host name or IP address with no scheme, port or path."""
+    return bool(_match_hostname(text) or parse_ipv6(text.strip("[]")))
 
 
 def lint_settings(settings: Settings) -> Iterator[Alert]:
@@ -37,45 +38,50 @@ def lint_settings(settings: Settings) -> Iterator[Alert]:
             shown = format_excerpt(re.sub(r"[^/]*@", "***@", word))
             advice = "Write only the name, without a scheme, a port or a sign after it."
             what = f'The alias "{shown}" is no host name, and has no effect.'
-            yield Alert(kind="flags", text=f"{what} {_GLUED if '=' in word else advice}")
-    if _find_key(settings.etcd_prefix or ""):
-        yield Alert(kind="flags", text=f"Another setting is part of --etcd-prefix. {_GLUED}")
+            yield Alert(
+                kind="flags", text=f"{what} {_SEPARATE_LINES_ADVICE if '=' in word else advice}"
+            )
+    if _find_ini_assignment(settings.etcd_prefix or ""):
+        yield Alert(
+            kind="flags", text=f"Another setting is part of --etcd-prefix. {_SEPARATE_LINES_ADVICE}"
+        )
     yield from lint_state_dir(settings)
 
 
 def lint_state_dir(settings: Settings) -> Iterator[Alert]:
-    """Warn if the state folder is probably not the one that the administrator has meant.
+    """Warn if the state directory is probably not the one that the administrator intended.
 
-    One case is a ``--state-dir`` flag that overrides ``state-dir`` in the settings file. The other
-    is a path that contains an unexpanded ``~`` or ``$HOME``, or another setting such as ``ttl=30``.
+    Either ``--state-dir`` overrides the settings file, or the path contains an unexpanded ``~`` or
+    ``$HOME``, or another setting such as ``ttl=30``.
     """
     if settings.config and settings.origin and "state-dir" in settings.origin.overridden_keys:
         text = (
-            f"state-dir in {settings.config.name} has no effect, since the flag --state-dir"
-            " outranks it: the seats and the history are those of the flag's folder. A service has"
-            " that flag from its installation; repeat `palserver service --install` without it."
+            f"state-dir in {settings.config.name} has no effect because --state-dir overrides it."
+            " Seats and history are stored in the directory given on the command line. For a"
+            " service, rerun `palserver service --install` without that flag."
         )
         yield Alert(kind="flags", text=text)
-    for name in _written_parts(settings):
-        if found := _find_unexpanded(name):
-            what = f"is not expanded, so a folder has {format_excerpt(found[0])} in its name"
-            advice = "Write the whole path."
-        elif _find_key(name):
-            what = "has another setting in the name of its folder"
-            advice = _GLUED
+    for part in _user_supplied_path_parts(settings):
+        if match := _find_unexpanded_variable(part):
+            problem = f"contains {format_excerpt(match[0])}, which is not expanded"
+            advice = "Specify the full path."
+        elif _find_ini_assignment(part):
+            problem = "contains another setting"
+            advice = _SEPARATE_LINES_ADVICE
         else:
             continue
-        move = "If that folder has seats, stop the server and move it."
-        yield Alert(kind="flags", text=f"The value of --state-dir {what}. {advice} {move}")
+        caveat = (
+            "If the directory already contains seat data, stop the server and move the directory."
+        )
+        yield Alert(kind="flags", text=f"The value of --state-dir {problem}. {advice} {caveat}")
         return
 
 
-def _written_parts(settings: Settings) -> tuple[str, ...]:
-    """Return the parts of the state folder's path that the administrator has typed.
+def _user_supplied_path_parts(settings: Settings) -> tuple[str, ...]:
+    """Return the components of the state directory's path that the administrator typed.
 
-    For example, with the settings file ``/etc/pal/palserver.ini`` and the state folder
-    ``/etc/pal/~/state``, they are ``~`` and ``state``. For a state folder that is not below the
-    settings file's folder, they are all parts of its path.
+    For ``/etc/pal/palserver.ini`` and ``/etc/pal/~/state``, these are ``~`` and ``state``. If the
+    path is outside the settings file's directory, all components are returned.
     """
     with suppress(ValueError):
         return settings.state_dir.relative_to((settings.config or Path()).parent).parts

@@ -1,7 +1,7 @@
-"""Carry an administrator's command to the running server: one line of JSON each way.
+"""Send admin commands to the running server, as one line of JSON in each direction.
 
-The server listens on a loopback port of its own, which no proxy of the clients leads to. The port
-and a secret for this run are in the state folder.
+The server listens on a separate loopback port, so a reverse proxy for clients cannot expose it. The
+port and a per-run secret are stored in the state directory.
 """
 
 from __future__ import annotations
@@ -33,38 +33,41 @@ CommandHandler = Callable[[str, Mapping[str, Any]], Awaitable[Mapping[str, objec
 
 
 class ServerNotRunningError(PalError):
-    """No server answers for this state folder."""
+    """No server is responding for this state directory."""
 
 
 @asynccontextmanager
-async def accept_commands(folder: Path, execute: CommandHandler) -> AsyncIterator[None]:
-    """Pass the commands that come with the secret to ``execute``."""
+async def accept_commands(state_dir: Path, execute: CommandHandler) -> AsyncIterator[None]:
+    """Serve admin commands on a loopback port for the duration of the context.
+
+    Callers authenticate with a secret, which is written to the state directory along with the port.
+    """
     secret = secrets.token_hex(32)
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, ValueError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                given, _, request = (await reader.readline()).partition(b" ")
-            if hmac.compare_digest(given, secret.encode()):
+                client_secret, _, request = (await reader.readline()).partition(b" ")
+            if hmac.compare_digest(client_secret, secret.encode()):
                 writer.write(json.dumps(await execute_request(execute, request)).encode() + b"\n")
 
-    with closing(await asyncio.start_server(answer, HOST, 0)) as server:
-        _announce(folder / ADMIN_FILE, server.sockets[0].getsockname()[1], secret)
+    with closing(await asyncio.start_server(handle_connection, HOST, 0)) as server:
+        _write_admin_file(state_dir / ADMIN_FILE, server.sockets[0].getsockname()[1], secret)
         try:
             yield
         finally:
             with suppress(OSError):
-                (folder / ADMIN_FILE).unlink()
+                (state_dir / ADMIN_FILE).unlink()
 
 
-def _announce(path: Path, port: int, secret: str) -> None:
+def _write_admin_file(path: Path, port: int, secret: str) -> None:
     path.unlink(missing_ok=True)
     with open(path, "x", encoding="ascii", opener=open_private) as file:
         json.dump({"port": port, "secret": secret, "takes_by": True}, file)
 
 
 async def execute_request(execute: CommandHandler, request: bytes) -> Mapping[str, object]:
-    """Run a command, and return its result or its refusal as JSON."""
+    """Run a command, and return its result or error as a JSON-serializable response."""
     try:
         return {"result": await execute(*json.loads(request))}
     except PalError as error:
@@ -72,38 +75,44 @@ async def execute_request(execute: CommandHandler, request: bytes) -> Mapping[st
         return {"error": error.message, "advice": error.advice, "is_config": is_config}
 
 
-def send_command(folder: Path, command: str, **arguments: object) -> dict[str, Any]:
-    """Return the result of a command. Blocks. Raises NotRunning, or the server's PalError."""
+def send_command(state_dir: Path, command: str, **arguments: object) -> dict[str, Any]:
+    """Send an admin command to the server that uses ``state_dir``, and return its result.
+
+    Blocks. Raises ServerNotRunningError, or the PalError that the server reports.
+    """
     try:
-        access = {**read_json(folder / ADMIN_FILE)}  # TypeError unless it is a JSON object
-        if access.get("takes_by"):  # a running server of 0.2.0 would refuse it
-            arguments["by"] = _administrator()
-        with socket.create_connection((HOST, access["port"]), RESPONSE_TIMEOUT_S) as connection:
-            connection.sendall(f"{access['secret']} {json.dumps([command, arguments])}\n".encode())
-            with connection.makefile("rb") as replies:
-                outcome = json.loads(replies.readline())
+        endpoint = {**read_json(state_dir / ADMIN_FILE)}  # TypeError unless it is a JSON object
+        # Identify the caller for the audit log, if supported. Release 0.2.0 rejects this argument.
+        if endpoint.get("takes_by"):
+            arguments["by"] = _identify_caller()
+        with socket.create_connection((HOST, endpoint["port"]), RESPONSE_TIMEOUT_S) as connection:
+            connection.sendall(
+                f"{endpoint['secret']} {json.dumps([command, arguments])}\n".encode()
+            )
+            with connection.makefile("rb") as reader:
+                response = json.loads(reader.readline())
     except PermissionError as error:
         raise ConfigError(
-            f"This user may not read the state folder {folder}.",
-            advice="Run the command as the user of the server, or as an administrator.",
+            f"You do not have permission to read the state directory {state_dir}.",
+            advice="Run the command under the server's account or as an administrator.",
         ) from error
     except TimeoutError as error:
-        advice = "It may still carry the command out; see its log."
+        advice = "The command may still complete. Check the server log."
         raise ServerNotRunningError(
-            f"The server did not answer in {RESPONSE_TIMEOUT_S:g} s.", advice=advice
+            f"The server did not respond within {RESPONSE_TIMEOUT_S:g} s.", advice=advice
         ) from error
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise ServerNotRunningError(
-            f"No palserver is running with the state folder {folder}.",
-            advice="Start it, or name the folder that it uses: --state-dir DIR",
+            f"No palserver is running with the state directory {state_dir}.",
+            advice="Start the server, or specify its state directory with --state-dir DIR.",
         ) from error
-    return unwrap_response(outcome)
+    return unwrap_response(response)
 
 
-def _administrator() -> dict[str, str]:
-    """Return who runs this command, for the events."""
+def _identify_caller() -> dict[str, str]:
+    """Return the user and host that are running this command, for the audit log."""
     user = os.environ.get("SUDO_USER", "")
-    with suppress(OSError, KeyError, ImportError):  # an account without a name
+    with suppress(OSError, KeyError, ImportError):  # The account may have no name.
         user = user or getpass.getuser()
     return {
         "user": escape_unprintable(user),
@@ -112,9 +121,9 @@ def _administrator() -> dict[str, str]:
     }
 
 
-def unwrap_response(outcome: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the result in what `execute_request` gave, or raise its PalError."""
-    if "error" in outcome:
-        kind = ConfigError if outcome["is_config"] else PalError
-        raise kind(outcome["error"], advice=outcome["advice"])
-    return dict(outcome["result"])
+def unwrap_response(response: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result from an `execute_request` response, or raise its error."""
+    if "error" in response:
+        error_type = ConfigError if response["is_config"] else PalError
+        raise error_type(response["error"], advice=response["advice"])
+    return dict(response["result"])

@@ -1,6 +1,6 @@
-"""``clock.json``: the time of the last run, against which a start checks the clock.
+"""``clock.json``: the clock state of the last run, used to detect clock jumps at startup.
 
-It is only a witness. Without it, or with a damaged one, the clock is believed.
+The file is advisory. If it is missing or corrupt, the system clock is trusted.
 """
 
 from __future__ import annotations
@@ -16,19 +16,21 @@ FORMAT_VERSION = 1
 MAX_TIMESTAMP_S = 1e11
 
 
-def read_saved_clock(folder: Path) -> SavedClockState | None:
-    """Return what the last run has saved of its clock, if anything. Blocks."""
+def read_saved_clock(state_dir: Path) -> SavedClockState | None:
+    """Return the last run's clock state, or None if it is missing or invalid. Blocks."""
     with suppress(OSError, ValueError, TypeError, KeyError):
-        members = read_json(folder / CLOCK_FILE)
-        saved = SavedClockState._make(float(members[name]) for name in SavedClockState._fields)
-        if members["version"] == FORMAT_VERSION and all(
-            0 <= each < MAX_TIMESTAMP_S for each in saved
+        data = read_json(state_dir / CLOCK_FILE)
+        saved = SavedClockState._make(float(data[name]) for name in SavedClockState._fields)
+        if data["version"] == FORMAT_VERSION and all(
+            0 <= timestamp < MAX_TIMESTAMP_S for timestamp in saved
         ):
             return saved
     return None
 
 
-def write_saved_clock(folder: Path, saved: SavedClockState) -> None:
-    """Store the clock for the next run, if the disk allows it. Blocks, but does not flush."""
+def write_saved_clock(state_dir: Path, saved: SavedClockState) -> None:
+    """Store the clock state for the next run, ignoring write errors. Blocks, but does not fsync."""
     with suppress(OSError):
-        write_json(folder / CLOCK_FILE, {"version": FORMAT_VERSION, **saved._asdict()}, flush=False)
+        write_json(
+            state_dir / CLOCK_FILE, {"version": FORMAT_VERSION, **saved._asdict()}, flush=False
+        )

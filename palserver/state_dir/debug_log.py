@@ -1,4 +1,4 @@
-"""The log of a server, in FLEXnet's layout (T14): on standard error, and in the state folder."""
+"""The server log, written to stderr and the state directory in FLEXnet's format (rule T14)."""
 
 from __future__ import annotations
 
@@ -27,25 +27,27 @@ MAX_LINE_LENGTH = 2_000
 class DebugLog(RotatingFileHandler):
     """Writes ``debug.log`` and rotates it. A failed write never stops the server."""
 
-    def __init__(self, folder: Path, vendor: str) -> None:
-        super().__init__(folder / "debug.log", maxBytes=MAX_FILE_BYTES, backupCount=BACKUP_COUNT)
+    def __init__(self, state_dir: Path, vendor: str) -> None:
+        super().__init__(state_dir / "debug.log", maxBytes=MAX_FILE_BYTES, backupCount=BACKUP_COUNT)
         self._vendor = vendor
         self._stderr = StderrWriter(sys.stderr)
-        self._hour: tuple[int, ...] = ()
-        self._guard = ErrorSuppressor("the log")
+        self._last_timestamp_hour: tuple[int, ...] = ()
+        self._suppress_errors = ErrorSuppressor("the log")
 
     @contextmanager
     def installed(self) -> Iterator[DebugLog]:
-        """Receive the messages of palserver, and the errors of its libraries."""
+        """Attach this handler to the root logger for the duration of the context, then close it."""
         logging.getLogger("palserver").setLevel(logging.INFO)
-        # It warns of each invalid request, so a port scan would fill the log.
+        # uvicorn warns about every invalid request, so a port scan would fill the log.
         logging.getLogger("uvicorn.error").setLevel(logging.ERROR)
         logging.root.addHandler(self)
         try:
             yield self
         except PalError as error:
-            # The command line prints it, which nobody sees of a service.
-            self._append(self._dated([f"ERROR: {line}" for line in str(error).splitlines()]))
+            # The CLI prints fatal errors, but a service has no visible output, so log them too.
+            self._append(
+                self._add_timestamps([f"ERROR: {line}" for line in str(error).splitlines()])
+            )
             raise
         finally:
             logging.root.removeHandler(self)
@@ -54,17 +56,17 @@ class DebugLog(RotatingFileHandler):
                 self.close()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a message."""
+        """Write a log record, redacting secrets and escaping unprintable characters."""
         level = f"{record.levelname}: " if record.levelno > logging.INFO else ""
-        with self._guard:
+        with self._suppress_errors:
             lines = hide_secrets(self.format(record)).split("\n")
             self.write([level + escape_unprintable(line, limit=MAX_LINE_LENGTH) for line in lines])
 
     def write(self, lines: Iterable[str]) -> None:
-        """Write printable lines in one piece. The date is in a TIMESTAMP line of each hour."""
-        with self._guard:
-            text = self._dated(lines)
-            with self._guard:  # standard error still gets the text if the file fails
+        """Write already escaped lines as one block. An hourly TIMESTAMP line gives the date."""
+        with self._suppress_errors:
+            text = self._add_timestamps(lines)
+            with self._suppress_errors:  # Write to stderr even if the file fails.
                 self._append(text)
             self._stderr.write(text)
 
@@ -76,17 +78,17 @@ class DebugLog(RotatingFileHandler):
             ):
                 return
         with suppress(OSError):
-            old, self.stream, self._hour = self.stream, self._open(), ()
+            old, self.stream, self._last_timestamp_hour = self.stream, self._open(), ()
             if old:
                 old.close()
 
-    def _dated(self, lines: Iterable[str]) -> str:
-        at = time.localtime(time.time())
-        if at[:4] != self._hour:
-            self._hour = at[:4]
-            lines = (f"TIMESTAMP {at.tm_mon}/{at.tm_mday}/{at.tm_year}", *lines)
-        head = f"{at.tm_hour:02}:{at.tm_min:02}:{at.tm_sec:02} ({self._vendor}) "
-        return "".join([f"{head}{line}\n" for line in lines])
+    def _add_timestamps(self, lines: Iterable[str]) -> str:
+        now = time.localtime(time.time())
+        if now[:4] != self._last_timestamp_hour:
+            self._last_timestamp_hour = now[:4]
+            lines = (f"TIMESTAMP {now.tm_mon}/{now.tm_mday}/{now.tm_year}", *lines)
+        prefix = f"{now.tm_hour:02}:{now.tm_min:02}:{now.tm_sec:02} ({self._vendor}) "
+        return "".join([f"{prefix}{line}\n" for line in lines])
 
     def _append(self, text: str) -> None:
         with suppress(OSError):
@@ -97,12 +99,12 @@ class DebugLog(RotatingFileHandler):
                 self._rotate()
 
     def _rotate(self) -> None:
-        # Windows cannot rename a file that a viewer has open, and each try drops the oldest log. So
-        # if this one fails, the next comes only after another LIMIT_BYTES.
+        # Windows cannot rename a file that a viewer has open, and each attempt deletes the oldest
+        # log. Raise the limit first, so that a failure is retried only after MAX_FILE_BYTES more.
         self.maxBytes += MAX_FILE_BYTES
         self.doRollover()
         self.maxBytes = MAX_FILE_BYTES
-        self._hour = ()
+        self._last_timestamp_hour = ()
 
     def _open(self) -> TextIOWrapper:
         return open(self.baseFilename, "a", buffering=1, encoding="utf-8", opener=open_private)

@@ -1,4 +1,4 @@
-"""The folder with a server's seats, history and log. Whoever can read it is the administrator."""
+"""The state directory, with a server's seats, history and log. Read access grants admin rights."""
 
 from __future__ import annotations
 
@@ -21,105 +21,110 @@ SERVICE_STATE_DIR = (
     if os.name == "nt"
     else Path("/var/lib/palserver")
 )
-"""The state folder of a service that has an account of its own."""
+"""The state directory of a service that runs under a dedicated account."""
 
-_OTHER_FOLDER = "The folder of --state-dir must be on a local disk, and belong to this user."
+_STATE_DIR_ADVICE = "Set --state-dir to a directory that is on a local disk and owned by this user."
 
 
 def default_state_dir() -> Path:
-    """Return this user's state folder, or that of the service if only this exists."""
-    own = find_state_directory("palserver")
-    return SERVICE_STATE_DIR if not own.exists() and os.access(SERVICE_STATE_DIR, os.R_OK) else own
+    """Return the user's state directory, or the service's if only that one exists."""
+    user_dir = find_state_directory("palserver")
+    return (
+        SERVICE_STATE_DIR
+        if not user_dir.exists() and os.access(SERVICE_STATE_DIR, os.R_OK)
+        else user_dir
+    )
 
 
 def last_used_state_dir() -> Path:
-    """Return this user's folder or that of the service: where a server runs, or last ran."""
+    """Return the user's or the service's state directory, whichever is in use or was used last."""
 
-    def use(folder: Path) -> tuple[bool, float]:
-        # A start and a stop both change the folder's time.
-        return (folder / admin_channel.ADMIN_FILE).exists(), folder.stat().st_mtime
+    def recency(state_dir: Path) -> tuple[bool, float]:
+        # The admin file exists while a server runs. Creating and deleting it updates the mtime.
+        return (state_dir / admin_channel.ADMIN_FILE).exists(), state_dir.stat().st_mtime
 
-    own = default_state_dir()
-    readable = [each for each in (own, SERVICE_STATE_DIR) if os.access(each, os.R_OK | os.X_OK)]
-    return max(readable, key=use, default=own)
+    default = default_state_dir()
+    readable = [path for path in (default, SERVICE_STATE_DIR) if os.access(path, os.R_OK | os.X_OK)]
+    return max(readable, key=recency, default=default)
 
 
-def is_unused(folder: Path) -> bool:
-    """Return whether it is certain that no server has ever started with this folder."""
+def is_unused(state_dir: Path) -> bool:
+    """Return whether it is certain that no server has ever used this directory."""
     try:
-        (folder / "lock").stat()
+        (state_dir / "lock").stat()
     except OSError as error:
         return isinstance(error, FileNotFoundError)
     return False
 
 
-def check_state_dir_writable(folder: Path) -> list[Alert]:
-    """Warn if this account could not start a server with this folder. Leaves nothing behind."""
+def check_state_dir_writable(state_dir: Path) -> list[Alert]:
+    """Warn if this account could not start a server in ``state_dir``. Leaves no files behind."""
     try:
-        _try_folder(folder)
+        _test_write_access(state_dir)
     except OSError as error:
         text = (
-            f"The next start would fail: the account {get_current_account()} cannot make or write"
-            f" the state folder {folder}: {explain(error)}. Correct --state-dir, or create the"
-            " folder and give it to the server's account."
+            f"The server would fail to start because the account {get_current_account()} cannot"
+            f" create or write to the state directory {state_dir}: {explain(error)}. Correct"
+            " --state-dir, or create the directory and make the server's account its owner."
         )
         return [Alert(kind="files", text=text)]
     return []
 
 
-def _try_folder(folder: Path) -> None:
-    for path in (folder, *folder.parents):
+def _test_write_access(state_dir: Path) -> None:
+    """Raise OSError unless ``state_dir``, or else its nearest existing ancestor, is writable."""
+    for path in (state_dir, *state_dir.parents):
         try:
             path.lstat()
         except FileNotFoundError:
-            if path == path.parent:  # a drive that Windows lacks
+            if path == path.parent:  # The Windows drive does not exist.
                 raise
         else:
             break
-    if path == folder and not is_unused(folder):
-        # A trial would change the folder's time, by which `last_used_state_dir` chooses.
-        (folder / "lock").open("ab").close()
+    if path == state_dir and not is_unused(state_dir):
+        # Open an existing file, to preserve the directory mtime that `last_used_state_dir` uses.
+        (state_dir / "lock").open("ab").close()
     else:
-        # Only a trial is reliable: os.access knows no access lists, and lets root write anywhere.
-        trial = path / f".palserver-{uuid.uuid4().hex}"
-        trial.mkdir()
-        trial.rmdir()
+        # os.access is unreliable: it ignores ACLs, and always succeeds for root.
+        test_dir = path / f".palserver-{uuid.uuid4().hex}"
+        test_dir.mkdir()
+        test_dir.rmdir()
 
 
-def create_state_dir(folder: Path) -> None:
-    """Create a missing folder as private. Raises OSError, or ConfigError for a foreign one."""
+def create_state_dir(state_dir: Path) -> None:
+    """Create a private directory. Raises OSError, or ConfigError if another user owns it."""
     if sys.platform == "win32":
         from palserver.state_dir.windows_owner import secure_ownership
 
-        secure_ownership(folder, SERVICE_STATE_DIR.parent)
-    make_private_directory(folder)
+        secure_ownership(state_dir, SERVICE_STATE_DIR.parent)
+    make_private_directory(state_dir)
 
 
 @contextmanager
-def lock_state_dir(folder: Path) -> Iterator[None]:
-    """Create the folder if it is missing, and keep other servers out. Raises ConfigError.
+def lock_state_dir(state_dir: Path) -> Iterator[None]:
+    """Create the state directory if necessary, and lock it exclusively. Raises ConfigError.
 
-    Two servers with one folder would overwrite each other's seats.
+    Two servers sharing a directory would overwrite each other's seats.
     """
     try:
-        create_state_dir(folder)
-        # A folder that has other uses keeps its permissions. Each file of the server is private.
-        if not any(folder.iterdir()) and os.access(folder, os.W_OK):
-            make_private(folder)
-        lock = open(folder / "lock", "ab", opener=open_private)  # noqa: SIM115
+        create_state_dir(state_dir)
+        # A non-empty directory may be shared, so keep its permissions. Our files stay private.
+        if not any(state_dir.iterdir()) and os.access(state_dir, os.W_OK):
+            make_private(state_dir)
+        lock = open(state_dir / "lock", "ab", opener=open_private)  # noqa: SIM115
     except OSError as error:
         raise ConfigError(
-            f"Cannot use the state folder {folder}: {error.strerror or error}.",
-            advice=f"{explain_unwritable(folder, 'lock')} {_OTHER_FOLDER}".strip(),
+            f"Cannot use the state directory {state_dir}: {error.strerror or error}.",
+            advice=f"{explain_unwritable(state_dir, 'lock')} {_STATE_DIR_ADVICE}".strip(),
         ) from error
     with lock:
         is_locked = try_lock(lock)
         if is_locked is None:
-            advice = "Name a folder on a local disk: --state-dir DIR"
-            raise ConfigError(f"Files in {folder} cannot be locked.", advice=advice)
+            advice = "Specify a directory on a local disk with --state-dir DIR."
+            raise ConfigError(f"Files in {state_dir} cannot be locked.", advice=advice)
         if not is_locked:
             raise ConfigError(
-                f"Another palserver is already running with the state folder {folder}.",
-                advice="Stop it first. A server for another license needs its own --state-dir.",
+                f"Another palserver is already running with the state directory {state_dir}.",
+                advice="Stop it first. To serve a second license, use a separate --state-dir.",
             )
         yield

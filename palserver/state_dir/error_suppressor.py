@@ -1,4 +1,4 @@
-"""Keep an unexpected exception in the events, the history or the log from stopping the server."""
+"""Prevent unexpected errors in writing events, history or logs from stopping the server."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ log = logging.getLogger("palserver")
 
 
 class ErrorSuppressor:
-    """A reusable context manager that turns any exception into a warning, at most one an hour.
+    """A reusable context manager that suppresses exceptions, logging at most one per hour.
 
-    The work in the block is dropped. Expected errors, such as a full disk, are retried inside it.
+    The failed work is discarded, so the block itself must retry expected errors such as a full
+    disk.
     """
 
-    def __init__(self, record: str) -> None:
-        self._record = record
+    def __init__(self, description: str) -> None:
+        self._description = description
         self._failed_at = LONG_AGO
         self._warned_at = LONG_AGO
 
@@ -32,13 +33,14 @@ class ErrorSuppressor:
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+    def __exit__(self, error_type: object, error: BaseException | None, traceback: object) -> bool:
+        """Suppress the exception so that the server keeps running, and warn at most hourly."""
         if not isinstance(error, Exception):
             return False
         self._failed_at = clock.elapsed_s()
         if self._failed_at >= self._warned_at + HOUR_S:
-            # Set first: if the log itself is failing, the warning comes back to this guard.
+            # Set this first to avoid infinite recursion if logging itself is what fails.
             self._warned_at = self._failed_at
-            text = "Unexpected error while writing %s. Licenses are still served."
-            log.warning(text, self._record, exc_info=error)
+            text = "Unexpected error while writing %s. The server continues to serve licenses."
+            log.warning(text, self._description, exc_info=error)
         return True

@@ -1,4 +1,4 @@
-"""Read and write the small JSON files of the state folder. A reader never sees half of one."""
+"""Read and atomically write the small JSON files in the state directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MAX_FILE_BYTES = 4 << 20
 
 
 def read_json(path: Path) -> Any:
-    """Return the content of a file. Blocks. Raises OSError, and ValueError for any damage."""
+    """Parse a JSON file. Blocks. Raises OSError, or ValueError if it is corrupt or too large."""
     with path.open("rb") as file:
         content, _ = read_limited(file, MAX_FILE_BYTES)
     if len(content) > MAX_FILE_BYTES:
@@ -30,24 +30,23 @@ def read_json(path: Path) -> Any:
         raise ValueError("it is nested too deeply") from None
 
 
-def write_json(path: Path, members: Mapping[str, object], *, flush: bool = True) -> None:
-    """Replace a file in one step with one that only its owner can read. Blocks.
+def write_json(path: Path, data: Mapping[str, object], *, flush: bool = True) -> None:
+    """Atomically replace a JSON file with one that only its owner can read. Blocks.
 
-    Unless it ``flushes``, a power cut can leave the file empty. Raises OSError, and the old file
-    then stays as it was.
+    Without ``flush``, a power failure can leave the file empty. On OSError, the old file is intact.
     """
-    new = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
+    temp_path = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
     try:
-        with open(new, "x", encoding="ascii", opener=open_private) as file:
-            json.dump(members, file)
+        with open(temp_path, "x", encoding="ascii", opener=open_private) as file:
+            json.dump(data, file)
             if flush:
                 file.flush()
                 os.fsync(file.fileno())
             if sys.platform != "win32" and os.geteuid() == 0:
-                # A service with an account of its own could not read a file that root has written.
+                # Otherwise the service account could not read a file written by root.
                 os.fchown(file.fileno(), path.parent.stat().st_uid, -1)
-        rename_with_retries(os.replace, str(new), str(path))
+        rename_with_retries(os.replace, str(temp_path), str(path))
     except OSError:
         with suppress(OSError):
-            new.unlink()
+            temp_path.unlink()
         raise

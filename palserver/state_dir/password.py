@@ -1,4 +1,4 @@
-"""``password.json``: the hash of the console's password. Without it nobody can log in."""
+"""``password.json``: the hash of the console password. Login is disabled without it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any
 from palclient.errors import ConfigError
 from palserver.state_dir.json_file import read_json, write_json
 
-PASSWORD_FILE = "password.json"
+PASSWORD_FILE = "password.json"  # noqa: S105
 FORMAT_VERSION = 1
 
 MIN_PASSWORD_LENGTH = 8
@@ -25,11 +25,11 @@ MAX_SCRYPT_MEMORY_BYTES = 256 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PasswordHash:
-    """The console's password as a salted scrypt hash in hexadecimal digits; empty if none is set.
+    """The console password as a salted, hex-encoded scrypt hash; empty if no password is set.
 
     Attributes:
-        serial: Rises with each change. The servers of a triad keep the highest.
-        n: With ``r`` and ``p``, the cost: 32 MiB, and about a quarter of a second.
+        serial: Increases with each change. In a triad, the highest serial wins.
+        n: With ``r`` and ``p``, the scrypt cost: 32 MiB, and about a quarter of a second.
     """
 
     version: int = FORMAT_VERSION
@@ -41,60 +41,59 @@ class PasswordHash:
     hash: str = ""
 
     def matches(self, text: str) -> bool:
-        """Whether this is the password. Blocks, but lets other threads run."""
-        return bool(self.hash) and hmac.compare_digest(self._hash_of(text), self.hash)
+        """Return whether ``text`` is the password. Blocks, but releases the GIL."""
+        return bool(self.hash) and hmac.compare_digest(self._compute_hash(text), self.hash)
 
     def with_new_password(self, text: str | None, now_s: float) -> PasswordHash:
-        """Return the successor of this password; None stands for none. Blocks."""
+        """Return a hash of ``text`` with a higher serial. None clears the password. Blocks."""
         new = PasswordHash(
             serial=max(self.serial + 1, round(now_s * 1000)), salt=secrets.token_hex(16)
         )
-        return new if text is None else replace(new, hash=PasswordHash._hash_of(new, text))
+        return new if text is None else replace(new, hash=PasswordHash._compute_hash(new, text))
 
-    def _hash_of(self, text: str) -> str:
-        # A terminal and a browser may compose an accented letter in different ways.
-        # The "echo" of Windows adds a blank.
+    def _compute_hash(self, text: str) -> str:
+        # Terminals and browsers may encode accents differently, and `echo` on Windows adds a space.
         content = unicodedata.normalize("NFKC", text).strip().encode()
         salt = bytes.fromhex(self.salt)
         cost = {"n": self.n, "r": self.r, "p": self.p, "maxmem": MAX_SCRYPT_MEMORY_BYTES}
         return hashlib.scrypt(content, salt=salt, dklen=32, **cost).hex()
 
 
-def decode_password(members: Mapping[str, Any]) -> PasswordHash:
-    """Read the stored members. Raises ValueError, LookupError and TypeError."""
-    if members["version"] > FORMAT_VERSION:
-        raise ValueError("a newer palserver has written it")
-    known = {name: type(usual)(members[name]) for name, usual in asdict(PasswordHash()).items()}
-    bytes.fromhex(known["salt"] + known["hash"])
-    return PasswordHash(**known)
+def decode_password(data: Mapping[str, Any]) -> PasswordHash:
+    """Deserialize a stored hash. Raises ValueError, LookupError or TypeError if it is invalid."""
+    if data["version"] > FORMAT_VERSION:
+        raise ValueError("it was written by a newer version of palserver")
+    values = {name: type(default)(data[name]) for name, default in asdict(PasswordHash()).items()}
+    bytes.fromhex(values["salt"] + values["hash"])
+    return PasswordHash(**values)
 
 
-def read_password(folder: Path) -> PasswordHash:
-    """Return the password of a state folder. Raises ConfigError, whose message names no path."""
+def read_password(state_dir: Path) -> PasswordHash:
+    """Load the console's password hash, if set. Raises ConfigError, without revealing the path."""
     try:
-        return decode_password(read_json(folder / PASSWORD_FILE))
+        return decode_password(read_json(state_dir / PASSWORD_FILE))
     except FileNotFoundError:
         return PasswordHash()
     except (OSError, ValueError, LookupError, TypeError, OverflowError) as error:
         raise ConfigError(
             f"Cannot read {PASSWORD_FILE}: {getattr(error, 'strerror', error)}.",
-            advice="Run `palserver password` on the server to set the password again.",
+            advice="Run `palserver password` on the server to reset the password.",
         ) from error
 
 
-def read_password_or_default(folder: Path) -> PasswordHash:
-    """Return the password to replace. A damaged one counts as none."""
+def read_password_or_default(state_dir: Path) -> PasswordHash:
+    """Load the password hash in order to replace it, treating an unreadable file as no password."""
     with suppress(ConfigError):
-        return read_password(folder)
+        return read_password(state_dir)
     return PasswordHash()
 
 
-def write_password(folder: Path, password: PasswordHash) -> None:
-    """Replace the file in one step. Blocks. Raises ConfigError."""
+def write_password(state_dir: Path, password: PasswordHash) -> None:
+    """Store the password hash atomically. Blocks. Raises ConfigError."""
     try:
-        write_json(folder / PASSWORD_FILE, asdict(password))
+        write_json(state_dir / PASSWORD_FILE, asdict(password))
     except OSError as error:
         raise ConfigError(
-            f"Cannot write {folder / PASSWORD_FILE}: {error.strerror}.",
-            advice="Free space on its disk, and run this as the user of the server.",
+            f"Cannot write {state_dir / PASSWORD_FILE}: {error.strerror}.",
+            advice="Check for free disk space, and run the command under the server's account.",
         ) from error

@@ -1,7 +1,7 @@
-"""Write to standard error without waiting for its reader.
+"""Write to stderr without blocking the server.
 
 A write blocks while a pipe is full, after Ctrl-S in a terminal, and while text is selected in a
-Windows console. On the event loop that would end every lease.
+Windows console. Blocking the event loop would cause every lease to expire.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TextIO
 
 MAX_BUFFERED_CHARS = 1024 * 1024
-"""Kept for a reader that is behind. Further lines are only counted."""
+"""The buffer limit for a slow reader. Further lines are dropped and counted."""
 
 WRITE_TIMEOUT_S = 0.02
 CLOSE_TIMEOUT_S = 1.0
@@ -26,44 +26,50 @@ class StderrWriter:
     """
 
     def __init__(self, stream: TextIO | None) -> None:
+        """Start a writer thread if ``stream`` can block, so that it cannot stall the caller."""
         self._stream = stream
-        self._changed = threading.Condition()
-        self._waiting: list[str] = []
-        self._buffered_chars = 0  # waiting, or being written
-        self._left_out = 0
+        self._condition = threading.Condition()
+        self._queue: list[str] = []
+        self._buffered_chars = 0  # Queued or being written.
+        self._dropped_lines = 0  # Discarded because the buffer was full.
         self._is_closed = False
         self._thread: threading.Thread | None = None
         if stream is not None and _can_block(stream):
-            self._thread = threading.Thread(target=self._copy, args=(stream,), daemon=True)
+            self._thread = threading.Thread(target=self._run_writer, args=(stream,), daemon=True)
             self._thread.start()
 
     def write(self, text: str) -> None:
-        """Write whole lines. Waits ``WRITE_TIMEOUT_S`` at most, and not for a reader that is behind."""
+        """Queue complete lines for the writer thread, dropping them if the buffer is full.
+
+        Waits at most `WRITE_TIMEOUT_S`, and not at all if there is already a backlog.
+        """
         if self._thread is None:
             _write(self._stream, text)
             return
-        with self._changed:
-            is_behind = self._buffered_chars > 0
-            if self._left_out or self._buffered_chars >= MAX_BUFFERED_CHARS:
-                self._left_out += text.count("\n")
+        with self._condition:
+            has_backlog = self._buffered_chars > 0
+            if self._dropped_lines or self._buffered_chars >= MAX_BUFFERED_CHARS:
+                self._dropped_lines += text.count("\n")
             else:
-                self._waiting.append(text)
+                self._queue.append(text)
                 self._buffered_chars += len(text)
-            self._changed.notify_all()
-            if not is_behind:
-                # So an event is usually out before its answer, and a kill loses none.
-                self._changed.wait_for(lambda: not self._buffered_chars, WRITE_TIMEOUT_S)
+            self._condition.notify_all()
+            if not has_backlog:
+                # Wait briefly, so that a request is usually logged before its response is sent,
+                # and the line is not lost if the process is killed.
+                self._condition.wait_for(lambda: not self._buffered_chars, WRITE_TIMEOUT_S)
 
     def close(self) -> None:
-        """Give the reader ``CLOSE_TIMEOUT_S`` for the rest."""
-        with self._changed:
+        """Stop the writer thread, waiting up to `CLOSE_TIMEOUT_S` for it to drain the queue."""
+        with self._condition:
             self._is_closed = True
-            self._changed.notify_all()
+            self._condition.notify_all()
         if self._thread is not None:
             self._thread.join(CLOSE_TIMEOUT_S)
 
-    def _copy(self, stream: TextIO) -> None:
-        # A buffer of its own: Python aborts at its exit if a thread holds that of ``sys.stderr``.
+    def _run_writer(self, stream: TextIO) -> None:
+        """Write queued text to ``stream`` until closed. Runs in the background thread."""
+        # Use a separate file object: Python aborts at exit if a thread holds sys.stderr's lock.
         with (
             suppress(OSError),
             open(
@@ -73,23 +79,26 @@ class StderrWriter:
                 encoding=stream.encoding,
                 errors="backslashreplace",
                 closefd=False,
-            ) as own,
+            ) as output,
         ):
-            while text := self._take():
-                _write(own, text)
+            while text := self._next_batch():
+                _write(output, text)
 
-    def _take(self) -> str:
-        """Wait for the next text; it is empty at the end."""
-        with self._changed:
-            self._buffered_chars = sum(map(len, self._waiting))
-            self._changed.notify_all()
-            self._changed.wait_for(lambda: self._waiting or self._left_out or self._is_closed)
-            text = "".join(self._waiting)
-            if self._left_out:
-                text += f"WARNING: {self._left_out} lines are left out here; debug.log has them.\n"
-            self._waiting = []
+    def _next_batch(self) -> str:
+        """Mark the previous batch as written, then wait for more text and dequeue all of it.
+
+        Returns an empty string once the writer is closed and drained.
+        """
+        with self._condition:
+            self._buffered_chars = sum(map(len, self._queue))
+            self._condition.notify_all()
+            self._condition.wait_for(lambda: self._queue or self._dropped_lines or self._is_closed)
+            text = "".join(self._queue)
+            if self._dropped_lines:
+                text += f"WARNING: {self._dropped_lines} lines were omitted here; see debug.log.\n"
+            self._queue = []
             self._buffered_chars = len(text)
-            self._left_out = 0
+            self._dropped_lines = 0
             return text
 
 

@@ -1,7 +1,7 @@
-"""Make sure that no other user owns the state folder, on Windows.
+"""Ensure that no untrusted user owns the state directory on Windows.
 
-Any user can create the folder before the server does. As its owner, that user could change its
-access list at any time, and so read and change the seats.
+Any user can create the directory before the server does. As its owner, that user could change its
+ACL at any time, and then read and modify the seat data.
 """
 
 from __future__ import annotations
@@ -15,51 +15,53 @@ from palclient.errors import ConfigError
 
 assert sys.platform == "win32"
 
-from palclient.platforms.windows import access_lists  # noqa: E402 - mypy stops above elsewhere
+from palclient.platforms.windows import access_lists  # noqa: E402 - needs the platform check
 
 SERVICE_ACCOUNTS = ("S-1-5-19", "S-1-5-20")
 TRUSTED_OWNERS = ("S-1-5-18", access_lists.ADMINISTRATORS_SID, *SERVICE_ACCOUNTS)
 
 
-def secure_ownership(folder: Path, services_folder: Path) -> None:
-    """Leave no other user the owner of a state folder that exists. Raises ConfigError or OSError.
+def secure_ownership(state_dir: Path, services_dir: Path) -> None:
+    """Ensure that no untrusted user owns the state directory, since an owner can change its ACL.
 
-    Below ``services_folder``, what another user has put there is refused, since it may be forged.
+    ``services_dir`` is reserved for this server, so anything that another user has put there may be
+    forged, and is rejected. Raises ConfigError or OSError.
     """
-    if folder.parent != services_folder:
-        _take(folder, is_ours=False)
+    if state_dir.parent != services_dir:
+        _take_ownership(state_dir, is_reserved=False)
         return
-    # These accounts may not read it. The installation has checked it.
+    # Service accounts cannot read the parent directory, but the installer has already checked it.
     if access_lists.read_user_sid() not in SERVICE_ACCOUNTS:
-        _take(services_folder, is_ours=True)
-    _take(folder, is_ours=True)
-    for path in folder.iterdir() if folder.exists() else ():
-        _take(path, is_ours=True)
+        _take_ownership(services_dir, is_reserved=True)
+    _take_ownership(state_dir, is_reserved=True)
+    for path in state_dir.iterdir() if state_dir.exists() else ():
+        _take_ownership(path, is_reserved=True)
 
 
-def _take(path: Path, *, is_ours: bool) -> None:
-    """Take an object from a foreign owner, or raise ConfigError.
+def _take_ownership(path: Path, *, is_reserved: bool) -> None:
+    """Take ownership of ``path`` from an untrusted user, or raise ConfigError if that is unsafe.
 
-    ``is_ours`` says that only palserver uses this place. Then only an empty folder is taken.
+    In a location reserved for this server, only an empty directory is taken over, because existing
+    content may be forged.
     """
-    if not path.exists() or not _is_foreign(path):
+    if not path.exists() or not _has_untrusted_owner(path):
         return
-    # Through a link, its owner could have any other folder changed.
+    # Never follow a link: its owner could point it at any other directory.
     is_link = path.lstat().st_file_attributes & stat.FILE_ATTRIBUTE_REPARSE_POINT
-    if path.is_dir() and not is_link and not (is_ours and any(path.iterdir())):
+    if path.is_dir() and not is_link and not (is_reserved and any(path.iterdir())):
         with suppress(OSError):
             access_lists.take_ownership(str(path))
-            if is_ours:
+            if is_reserved:
                 access_lists.restrict(str(path), is_folder=True, also=())
-    if _is_foreign(path):
+    if _has_untrusted_owner(path):
         raise ConfigError(
-            f"{path} belongs to another user, who could read and change the seats.",
-            advice="Delete it, or name another --state-dir. If you trust its content, run as an"
-            f' administrator: takeown /a /f "{path}"{" /r" if path.is_dir() else ""}',
+            f"{path} is owned by another user, who could read and modify the seat data.",
+            advice="Delete it, or use a different --state-dir. If you trust its contents, run this"
+            f' as an administrator: takeown /a /f "{path}"{" /r" if path.is_dir() else ""}',
         )
 
 
-def _is_foreign(path: Path) -> bool:
+def _has_untrusted_owner(path: Path) -> bool:
     owner = access_lists.read_owner_sid(str(path))
     return owner not in {
         None,

@@ -1,1 +1,10 @@
-"""Compare two configurations, and assess the impact on seats and clients."""
+"""Compare two configurations, and assess the impact on seats and clients.
+
+Modules:
+
+    impact          the entry point, `assess_change`
+    comparison      changes to seats, keys and certificates
+    license_diff    changes to all other license fields
+    reread_plan     which changed settings need a restart
+    config_history  the last active configuration, stored across restarts
+"""

@@ -1,7 +1,4 @@
-"""Compare a server's new license, options and certificate files with those in force. No I/O.
-
-The result says what changes, and who would lose seats.
-"""
+"""Compare two configurations to find what changes and who would lose seats. No I/O."""
 
 from __future__ import annotations
 
@@ -32,11 +29,11 @@ from palserver.model.alerts import MAX_NAMES_SHOWN, abbreviate_names
 from palserver.model.license_lines import all_spans, count_seats, format_expiry_date
 from palserver.model.seats import SeatRecord, require_grant
 
-FORCE_ADVICE = "If this is meant, run `palserver reread --force`."
+FORCE_ADVICE = "If this is intended, run `palserver reread --force`."
 
 
 class LicenseLineSummary(NamedTuple):
-    """The count, version and dates of one license line. Times are in seconds since 1970."""
+    """The seat count, version and validity period (in Unix time) of one license line."""
 
     seats: int
     version: str
@@ -45,7 +42,7 @@ class LicenseLineSummary(NamedTuple):
 
 
 class FeatureCheckouts(NamedTuple):
-    """How many checkouts hold one version of a feature, and ``user@host`` of the first few."""
+    """The checkout count for one feature version, and ``user@host`` of the first few holders."""
 
     feature: str
     version: str
@@ -55,32 +52,27 @@ class FeatureCheckouts(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConfigSummary:
-    """A summary of a server's license, options and certificates, for comparing old and new files.
+    """A summary of a server's licenses, options and certificates, used to compare configurations.
 
-    It is stored in the state folder, and a running server sends it to ``palserver check`` as JSON.
-    Other releases read both, so the names of the fields must not change.
+    It is stored in the state directory and sent to ``palserver check`` as JSON. Other releases read
+    both, so the field names must not change.
 
     Attributes:
         pools: The served license lines of each feature.
-        signers: For each feature, the publishers' public keys that have signed its lines. An empty
-            string stands for unsigned lines.
+        signers: The publisher keys that signed each feature's lines; "" for unsigned lines.
         rules: The lines of the options file, without comments.
-        certificates: The certificate for clients under ``TLS``, and the one for etcd under
-            ``etcd``.
-        access_keys: The first 16 digits of the hash of each access key.
-        servers: The hosts and ports of the SERVER lines, written as in SERVERNAME.
-        closed: The features that the options file lets nobody use, each with the cause.
+        certificates: Keyed by purpose: ``TLS`` (presented to clients) or ``etcd``.
+        access_keys: The first 16 hex digits of each access key's hash.
+        servers: The hosts and ports of the SERVER lines, in SERVERNAME format.
+        closed: The features that the options file denies to everyone, with the reasons.
         licenses: The paths of the license files.
-        left_out: The files that ``--license`` names but that are not served, each with the cause.
-        shared: For each feature, how many seats to subtract from the sum of its lines, because
-            rival orders are not added up. For example, rival orders of 5 and 3 seats give 5 seats
-            instead of 8, so the value is 3.
-        terms: Every keyword and value of every license line. None if the summary comes from a
-            server older than 0.4.0.
-        unserved: The features that the license names but of which the server serves no line, each
-            with the cause.
-        has_foreign_certificate: Whether the TLS certificate is for none of the server's names.
-        allows_plain: Whether ``--allow-plain`` is set, so that clients may connect without TLS.
+        left_out: The ``--license`` files that were skipped, with the reasons.
+        shared: The seats to subtract from each feature's total, because overlapping orders do not
+            add up. Overlapping orders of 5 and 3 seats provide 5, so the value is 3.
+        terms: All fields of all license lines. None for a server older than 0.4.0.
+        unserved: The features in the license that have no served line, with the reasons.
+        has_foreign_certificate: Whether the TLS certificate matches none of the server's names.
+        allows_plain: Whether ``--allow-plain`` lets clients connect without TLS.
     """
 
     pools: Mapping[str, Sequence[LicenseLineSummary]]
@@ -100,24 +92,29 @@ class ConfigSummary:
 
     @classmethod
     def from_files(cls, files: LoadedFiles) -> ConfigSummary:
-        """Return the summary of a server's ``files``: its license, options and certificates."""
-        lines = (
+        """Summarize the loaded files for comparison, leaving out secrets."""
+        option_lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()
         )
-        reasons = dict(find_unserved_lines(files.license))
+        unserved_reasons = dict(find_unserved_lines(files.license))
         return cls(
             pools={
-                name: [LicenseLineSummary(e.seats, e.version, e.from_s, e.until_s) for e in pool]
+                name: [
+                    LicenseLineSummary(line.seats, line.version, line.from_s, line.until_s)
+                    for line in pool
+                ]
                 for name, pool in files.lines.items()
             },
             signers=signers_by_feature(files.license),
             rules=[
-                " ".join(words) for words in map(str.split, lines) if words and words[0][0] != "#"
+                " ".join(words)
+                for words in map(str.split, option_lines)
+                if words and words[0][0] != "#"
             ],
             certificates=files.certificates,
             access_keys=[digest.hex()[:16] for digest in files.access_keys],
             servers=",".join(
-                format_server_name((e.host, e.port or 0)) for e in files.license.servers
+                format_server_name((line.host, line.port or 0)) for line in files.license.servers
             ),
             closed=files.locked_out_features,
             licenses=files.license_paths,
@@ -128,43 +125,46 @@ class ConfigSummary:
             },
             terms=group_line_fields(files.sources.merged_license),
             unserved={
-                line.name: reasons[line.line]
+                line.name: unserved_reasons[line.line]
                 for line in reversed(files.license.features)
-                if line.line in reasons and line.name not in files.lines and not line.superseded_by
+                if line.line in unserved_reasons
+                and line.name not in files.lines
+                and not line.superseded_by
             },
             has_foreign_certificate=files.has_certificate_name_mismatch,
             allows_plain=files.settings.allow_plain,
         )
 
     @classmethod
-    def from_json(cls, members: Mapping[str, Any]) -> ConfigSummary:
-        """Rebuild a summary from the JSON that ``dataclasses.asdict`` has made of it."""
+    def from_json(cls, data: Mapping[str, Any]) -> ConfigSummary:
+        """Deserialize a summary, with defaults for the fields that older releases omit."""
         return cls(
             pools={
                 name: list(map(LicenseLineSummary._make, pool))
-                for name, pool in members["pools"].items()
+                for name, pool in data["pools"].items()
             },
-            signers=members["signers"],
-            rules=members["rules"],
+            signers=data["signers"],
+            rules=data["rules"],
             certificates={
-                use: CertificateSummary(*each) for use, each in members["certificates"].items()
+                purpose: CertificateSummary(*values)
+                for purpose, values in data["certificates"].items()
             },
-            access_keys=members["access_keys"],
-            servers=members["servers"],
-            closed=members["closed"],
-            licenses=members["licenses"],
-            left_out=members["left_out"],
-            shared=members.get("shared", {}),
-            terms=members.get("terms"),
-            unserved=members.get("unserved", {}),
-            has_foreign_certificate=members.get("has_foreign_certificate", False),
-            allows_plain=members.get("allows_plain", False),
+            access_keys=data["access_keys"],
+            servers=data["servers"],
+            closed=data["closed"],
+            licenses=data["licenses"],
+            left_out=data["left_out"],
+            shared=data.get("shared", {}),
+            terms=data.get("terms"),
+            unserved=data.get("unserved", {}),
+            has_foreign_certificate=data.get("has_foreign_certificate", False),
+            allows_plain=data.get("allows_plain", False),
         )
 
     def valid_lines(self, feature: str, wall_s: float) -> list[LicenseLineSummary]:
-        """Return the license lines of a feature that are valid at the time ``wall_s``."""
+        """Return the feature's license lines that are valid at ``wall_s``."""
         return [
-            each for each in self.pools.get(feature, ()) if each.from_s <= wall_s < each.until_s
+            line for line in self.pools.get(feature, ()) if line.from_s <= wall_s < line.until_s
         ]
 
     def seat_count(self, feature: str, wall_s: float) -> int:
@@ -173,19 +173,22 @@ class ConfigSummary:
             feature, 0
         )
 
-    def covers_version(self, held: FeatureCheckouts, wall_s: float) -> bool:
-        """Return whether a line that is valid at ``wall_s`` licenses the version in ``held``."""
-        wanted = version_key(held.version)
-        return any(version_key(e.version) >= wanted for e in self.valid_lines(held.feature, wall_s))
+    def covers_version(self, in_use: FeatureCheckouts, wall_s: float) -> bool:
+        """Return whether the checked-out version is licensed at ``wall_s``."""
+        required = version_key(in_use.version)
+        return any(
+            version_key(line.version) >= required
+            for line in self.valid_lines(in_use.feature, wall_s)
+        )
 
 
 class ConfigComparison(NamedTuple):
-    """What a server's new license, options or certificates would do, in sentences to print.
+    """The result of comparing two configurations, as messages for the administrator.
 
     Attributes:
-        changes: How the new files differ from the files in force.
-        problems: How the new files would take seats from running programs, or lock clients out. If
-            there are any problems, a reread refuses the files unless ``--force`` is given.
+        changes: How the new configuration differs from the active one.
+        problems: How it would revoke seats or lock clients out. If there are any, a reread rejects
+            it unless ``--force`` is given.
     """
 
     changes: list[str]
@@ -193,10 +196,7 @@ class ConfigComparison(NamedTuple):
 
 
 def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
-    """Return for each feature the sorted public keys that have signed its lines.
-
-    An empty string stands for unsigned lines.
-    """
+    """Map each feature to the sorted public keys that signed its lines; "" for unsigned lines."""
     signers: dict[str, list[str]] = {}
     for feature, key in sorted(set(find_signers(license_file))):
         signers.setdefault(feature, []).append(key)
@@ -204,10 +204,10 @@ def signers_by_feature(license_file: LicenseFile) -> dict[str, list[str]]:
 
 
 def summarize_checkouts(seats: Iterable[SeatRecord]) -> list[FeatureCheckouts]:
-    """Count the checkouts of each feature and version.
+    """Count checkouts by feature and version, to report who a configuration change would affect.
 
-    The caller passes in ``seats`` one record of the seat table for each checkout. A checkout that
-    was returned is not counted, even if its seat still lingers.
+    ``seats`` must contain one record per checkout. Lingering seats (checked in, but still reserved
+    for their last user) are not counted.
     """
     counts = Counter[tuple[str, str]]()
     holders: dict[tuple[str, str], list[str]] = {}
@@ -217,33 +217,33 @@ def summarize_checkouts(seats: Iterable[SeatRecord]) -> list[FeatureCheckouts]:
             key = get_feature(seat), grant.version
             counts[key] += 1
             if counts[key] <= MAX_NAMES_SHOWN:
-                who = "@".join(str(grant.holder.get(part, "")) for part in ("user", "host"))
-                holders.setdefault(key, []).append(escape_as_word(who))
+                holder = "@".join(str(grant.holder.get(part, "")) for part in ("user", "host"))
+                holders.setdefault(key, []).append(escape_as_word(holder))
     return [FeatureCheckouts(*key, count, holders[key]) for key, count in counts.items()]
 
 
-def assume_all_in_use(served: ConfigSummary) -> list[FeatureCheckouts]:
-    """Return a made-up checkout count (`FeatureCheckouts`) for every licensed feature and version.
+def assume_all_in_use(config: ConfigSummary) -> list[FeatureCheckouts]:
+    """Return a placeholder checkout for every licensed feature and version.
 
-    `compare_configs` reports a lost feature or version only if it is in use. Passing this list to `compare_configs`
-    makes it report every such loss, as if everything were in use.
+    `compare_configs` reports a removed feature or version only if it is in use. Pass this list to
+    have it report all of them.
     """
-    pools = served.pools.items()
+    pools = config.pools.items()
     return list(
         dict.fromkeys(FeatureCheckouts(name, line.version) for name, pool in pools for line in pool)
     )
 
 
 def compare_configs(
-    old: ConfigSummary, new: ConfigSummary, held: Collection[FeatureCheckouts], wall_s: float
+    old: ConfigSummary, new: ConfigSummary, in_use: Collection[FeatureCheckouts], wall_s: float
 ) -> ConfigComparison:
     """Return what changes, and who loses seats, if a server's ``new`` files replace the ``old``.
 
     ``held`` are the present checkouts of each feature and version.
     """
     problems = [
-        *_problems_for_holders(old, new, held, wall_s),
-        *_problems_for_all(old, new, wall_s),
+        *_find_lost_seats(old, new, in_use, wall_s),
+        *_find_lockouts(old, new, wall_s),
     ]
     if problems:  # a refusal is shown without the remarks on the files, which have this cause
         problems += [
@@ -258,14 +258,16 @@ def compare_configs(
     ]
     # The server's own certificate may replace one that was copied from another server.
     is_mended = old.has_foreign_certificate and not new.has_foreign_certificate
-    for use, certificate in new.certificates.items():
-        before = old.certificates.get(use)
-        problems += _problems_of_certificate(use, before, certificate, wall_s, may_rename=is_mended)
+    for purpose, certificate in new.certificates.items():
+        before = old.certificates.get(purpose)
+        problems += _find_certificate_problems(
+            purpose, before, certificate, wall_s, may_rename=is_mended
+        )
     return ConfigComparison(list(_list_changes(old, new)), problems)
 
 
 def list_reduced_features(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> list[str]:
-    """Return the features that have fewer valid seats in the ``new`` files than in the ``old``."""
+    """Return the features that have fewer valid seats in ``new`` than in ``old``."""
     return [
         name for name in old.pools if new.seat_count(name, wall_s) < old.seat_count(name, wall_s)
     ]
@@ -279,8 +281,8 @@ def _list_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[str]:
         yield f"Options: {added} new line{'s' * (added != 1)}, {gone} gone."
     if closed := [feature for feature in new.closed if feature not in old.closed]:
         yield f"Options: nobody gets {abbreviate_names(closed)}."
-    for use, certificate in new.certificates.items():
-        yield from _describe_certificate(use, old.certificates.get(use), certificate)
+    for purpose, certificate in new.certificates.items():
+        yield from _list_certificate_changes(purpose, old.certificates.get(purpose), certificate)
     if new.access_keys and (known := {*old.access_keys}) != (given := {*new.access_keys}):
         yield f"Access keys: {len(given - known)} new, {len(known - given)} gone."
     elif old.access_keys and not new.access_keys:
@@ -293,12 +295,12 @@ def _list_license_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[st
         yield f"SERVER lines: from {old.servers} to {new.servers}."
         # When a machine is replaced, the others move up, and keep their host IDs and keys.
         subjects = [f"SERVER {number}" for number in (1, 2, 3)]
-        known = {_machine(old, subject) for subject in subjects}
+        known = {_get_machine_identity(old, subject) for subject in subjects}
         for subject in subjects:
-            is_known = _machine(new, subject) in known
+            is_known = _get_machine_identity(new, subject) in known
             told[subject] = ("host", "port", "hostid", "key") if is_known else ("host", "port")
     for feature in {**old.pools, **new.pools}:
-        before, after = (_describe(each, feature) for each in (old, new))
+        before, after = (_format_seats(each, feature) for each in (old, new))
         if before != after:
             yield f"{feature}: from {before} to {after}."
             told[feature] = SEAT_AND_DATE_FIELDS
@@ -311,79 +313,81 @@ def _list_license_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[st
             yield from describe_line_changes(subject, old.terms, new.terms, told.get(subject, ()))
 
 
-def _machine(served: ConfigSummary, subject: str) -> tuple[str | None, ...]:
-    """Return the host ID and public key of the SERVER line ``subject``, such as "SERVER 2"."""
-    lines = (served.terms or {}).get(subject, ())
-    return tuple(line.get(term) for line in lines for term in ("hostid", "key"))
+def _get_machine_identity(config: ConfigSummary, label: str) -> tuple[str | None, ...]:
+    """Return the host ID and public key of the SERVER line with a label such as "SERVER 2"."""
+    lines = (config.terms or {}).get(label, ())
+    return tuple(line.get(name) for line in lines for name in ("hostid", "key"))
 
 
-def _describe_certificate(
-    use: str, old: CertificateSummary | None, new: CertificateSummary
+def _list_certificate_changes(
+    purpose: str, old: CertificateSummary | None, new: CertificateSummary
 ) -> Iterator[str]:
-    """Yield sentences that tell the administrator how the certificate ``new`` differs from ``old``.
+    """Describe a certificate change for the administrator, including its risks for clients.
 
-    ``use`` is ``TLS`` for the certificate that clients see, or ``etcd``. For ``TLS``, the sentences
-    also point out a changed issuer, and host names that the certificate no longer covers.
+    ``purpose`` is ``TLS`` for the certificate presented to clients, or ``etcd``.
     """
     if old is None or old.digest != new.digest:
-        yield f"The {use} certificate is new, and lasts until {format_expiry_date(new.until_s)}."
-    if old is None or use != "TLS":
+        yield f"The new {purpose} certificate is valid until {format_expiry_date(new.until_s)}."
+    if old is None or purpose != "TLS":
         return
-    # Another issuer or a dropped name is no reason to refuse the certificate: the server cannot
-    # know which issuers its clients trust, or which names they use.
+    # These are not errors, because the server cannot know which issuers its clients trust or which
+    # host names they use.
     if new.issuer != old.issuer:
-        yield "It has another issuer: clients whose CAFILE or system lacks that cannot connect."
-    if lost := [name for name in old.names if not new.matches_host(name)]:
-        yield f"It is no longer for {abbreviate_names(lost)}: clients that use such a name cannot connect."
+        yield (
+            "It has a different issuer. Clients cannot connect unless that issuer is in their"
+            " CAFILE or system trust store."
+        )
+    if dropped_names := [name for name in old.names if not new.matches_host(name)]:
+        yield (
+            f"It no longer covers {abbreviate_names(dropped_names)}. Clients that use a removed"
+            " name cannot connect."
+        )
 
 
-def _describe(served: ConfigSummary, feature: str) -> str:
+def _format_seats(config: ConfigSummary, feature: str) -> str:
     counts = Counter[str]()
-    for line in served.pools.get(feature, ()):
+    for line in config.pools.get(feature, ()):
         start = f"from {format_expiry_date(line.from_s + 1)}, " if line.from_s > 0 else ""
         end = format_expiry_date(line.until_s)
         counts[f"{line.version}, {start}{'until ' * end[0].isdigit()}{end}"] += line.seats
     parts = [f"{n} seat{'s' * (n != 1)} (version {terms})" for terms, n in sorted(counts.items())]
-    if shared := served.shared.get(feature):
+    if shared := config.shared.get(feature):
         return f"{counts.total() - shared} at a time, out of {' and '.join(parts)}"
     return " and ".join(parts) or "no seats"
 
 
-def _problems_for_holders(
-    old: ConfigSummary, new: ConfigSummary, held: Collection[FeatureCheckouts], wall_s: float
+def _find_lost_seats(
+    old: ConfigSummary, new: ConfigSummary, in_use: Collection[FeatureCheckouts], wall_s: float
 ) -> Iterator[str]:
-    """Yield a sentence for each held feature and version whose holders would lose their seats.
-
-    They do if the new files lack the feature or the version, or are signed with another publisher's
-    key.
-    """
-    for each in held:
-        feature = each.feature
+    """Yield a message for each feature version whose users would lose their seats under ``new``."""
+    for usage in in_use:
+        feature = usage.feature
         if feature not in old.pools:
             continue
         if feature not in new.pools:
-            cause = "the new files do not license it"
-        elif old.covers_version(each, wall_s) and not new.covers_version(each, wall_s):
-            cause = f"the new files have no valid line for version {each.version}"
-        elif _needs_other_key(old, new, feature):
-            cause = "it is not signed with the same key, which applications may check"
+            reason = "the new files do not license it"
+        elif old.covers_version(usage, wall_s) and not new.covers_version(usage, wall_s):
+            reason = f"the new files contain no valid license for version {usage.version}"
+        elif _has_new_signing_key(old, new, feature):
+            reason = "it is signed with a different key, which applications may not trust"
         else:
             continue
-        more = each.checkouts - len(each.holders)
-        names = ", ".join(dict.fromkeys(each.holders)) + (f" and {more} more" if more else "")
-        yield f"{names or 'Programs'} would lose {feature}: {cause}."
+        unnamed = usage.checkouts - len(usage.holders)
+        names = ", ".join(dict.fromkeys(usage.holders)) + (
+            f" and {unnamed} more" if unnamed else ""
+        )
+        yield f"{names or 'Applications'} would lose {feature}: {reason}."
 
 
-def _needs_other_key(old: ConfigSummary, new: ConfigSummary, feature: str) -> bool:
-    """Whether a feature's ``new`` lines are signed with a publisher's key that ``old`` did not use.
+def _has_new_signing_key(old: ConfigSummary, new: ConfigSummary, feature: str) -> bool:
+    """Return whether the feature is now signed with a key that running applications may not trust.
 
-    Running programs that check signatures may not know that key, and would lose their seats. If one
-    of the ``old`` lines was unsigned, no such program can have a seat now, and the result is False.
+    False if any old line was unsigned, since no application that verifies signatures holds a seat.
     """
     return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
 
-def _problems_for_all(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> Iterator[str]:
+def _find_lockouts(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> Iterator[str]:
     """Yield a sentence for each change after which nobody would get a seat of a feature."""
     working = [feature for feature in old.pools if old.valid_lines(feature, wall_s)]
     kept = [feature for feature in working if feature in new.pools]
@@ -401,8 +405,8 @@ def _problems_for_all(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> 
         )
 
 
-def _problems_of_certificate(
-    use: str,
+def _find_certificate_problems(
+    purpose: str,
     old: CertificateSummary | None,
     new: CertificateSummary,
     wall_s: float,
@@ -417,14 +421,14 @@ def _problems_of_certificate(
     """
     if old is None or old.digest == new.digest:
         return
-    what = f"No connection would succeed: the new {use} certificate"
+    what = f"No connection would succeed: the new {purpose} certificate"
     if wall_s >= new.until_s:
         yield f"{what} expired on {format_expiry_date(new.until_s)}."
     elif wall_s < new.from_s and wall_s < old.until_s:
         yield f"{what} is not valid before {format_expiry_date(new.from_s + 1)}."
-    elif use == "TLS" and old.names and not (may_rename or new.shares_name(old)):
+    elif purpose == "TLS" and old.names and not (may_rename or new.shares_name(old)):
         yield f"{what} is for {abbreviate_names(new.names) or 'no name'}, not for {abbreviate_names(old.names)}."
-    elif (side := "servers" if use == "TLS" else "clients") in {*old.sides} - {*new.sides}:
+    elif (side := "servers" if purpose == "TLS" else "clients") in {*old.sides} - {*new.sides}:
         yield f"{what} is not for {side}, as its extended key usage says."
     elif old.has_intermediate and not new.has_intermediate and new.issuer == old.issuer:
         yield f"{what} lacks the certificate of its issuer. Use the full chain, as before."

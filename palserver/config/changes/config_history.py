@@ -1,8 +1,8 @@
-"""``served.json``: a summary of the files that a server last served, kept in its state folder.
+"""``served.json``: the last active configuration, stored in the state directory.
 
-At a start, the server compares its present files with that summary, and warns if the change takes
-seats away or locks clients out. While such a warning lasts, the summary from before the change is
-kept too. Otherwise a second restart would find no change, and end the warning.
+At startup, the server compares its files with it, and warns if the change revokes seats or locks
+clients out. The older configuration is kept while the warning applies. Otherwise a second restart
+would find no change and clear the warning.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ CONFIG_HISTORY_FILE = "served.json"
 FORMAT_VERSION = 1
 
 WARNING_DURATION_S = 24 * HOUR_S
-"""How long a server warns that clients must be changed, for example after it got a new name.
+"""How long to warn that clients need reconfiguring, for example after the server is renamed.
 
-The warning ends by time, since the server cannot see whether the clients were changed.
+The warning simply expires, because the server cannot tell whether clients have been updated.
 """
 
 MAX_UNCONFIRMED = 3
 
-DISMISS_ADVICE = "If this is meant, `palserver reread --force` ends this warning."
+DISMISS_ADVICE = "If this is intended, run `palserver reread --force` to dismiss the warning."
 
-_DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
+_READ_ERRORS = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
 class ConfigSnapshot(NamedTuple):
-    """A summary of the files that a server served until ``until_s``, and of who held seats then."""
+    """A configuration that was active until ``until_s``, and its usage at that time."""
 
     config: ConfigSummary
     usage: ClientUsage
@@ -47,31 +47,32 @@ class ConfigSnapshot(NamedTuple):
 
 
 class ConfigHistory:
-    """Reads and writes ``served.json``, the summary of the files that a server last served. Blocks.
+    """Stores past configurations, to warn about harmful changes across restarts. Methods block.
 
     Attributes:
-        last: A summary of the files that the server last served. None if ``served.json`` is damaged
-            or missing, as in a new state folder or after an upgrade from release 0.5.0.
-        unconfirmed: Summaries of still earlier files. When a server starts with changed files that
-            take seats away, it warns, and keeps the summary from before that change here. So the
-            warning outlasts a restart, until the files are corrected or ``reread --force`` confirms
-            them.
+        last: The last active configuration. None if ``served.json`` is corrupt or missing, as in a
+            new state directory or after an upgrade from release 0.5.0.
+        unconfirmed: Older configurations whose replacement caused a warning. They are kept until
+            the files are corrected or ``reread --force`` confirms the change.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / CONFIG_HISTORY_FILE
-        self._stored = ""
+    def __init__(self, state_dir: Path) -> None:
+        """Load the stored configuration history, tolerating a missing or corrupt file."""
+        self._path = state_dir / CONFIG_HISTORY_FILE
+        self._saved_json = ""  # Used to skip redundant writes.
         self.last: ConfigSnapshot | None = None
+        # Configurations replaced by a harmful change that the administrator has not confirmed.
         self.unconfirmed: list[ConfigSnapshot] = []
-        self._triad = ""
-        self._alone_since_s = 0.0
-        with suppress(*_DAMAGE):
+        # The three-server cluster that this server has left, and when. Clients may still use it.
+        self._last_triad_servers = ""
+        self._standalone_since_s = 0.0
+        with suppress(*_READ_ERRORS):
             stored = read_json(self._path)
-            self.last = _read_earlier(stored["last"])
-            self.unconfirmed = list(map(_read_earlier, stored["unconfirmed"]))
-            self._alone_since_s = float(stored["alone_since_s"])
-            self._triad = str(stored["triad"])
-            self._stored = json.dumps(stored)
+            self.last = _parse_snapshot(stored["last"])
+            self.unconfirmed = list(map(_parse_snapshot, stored["unconfirmed"]))
+            self._standalone_since_s = float(stored["alone_since_s"])
+            self._last_triad_servers = str(stored["triad"])
+            self._saved_json = json.dumps(stored)
 
     def recent_triad(self, wall_s: float) -> str:
         """Return the SERVERNAME of the triad in which this server last served; empty if none.
@@ -81,109 +82,123 @@ class ConfigHistory:
         """
         if self.last and _is_triad(self.last.config):
             return self.last.config.servers
-        return self._triad if wall_s < self._alone_since_s + WARNING_DURATION_S else ""
+        return (
+            self._last_triad_servers
+            if wall_s < self._standalone_since_s + WARNING_DURATION_S
+            else ""
+        )
 
     def alerts(
         self,
-        change: ConfigSnapshot | None,
-        served: ConfigSummary,
+        replaced: ConfigSnapshot | None,
+        current: ConfigSummary,
         settings: Settings,
         wall_s: float,
     ) -> list[Alert]:
-        """Return warnings if a change of the server's files has cost seats or locked out clients.
+        """Return alerts for configuration changes that revoked seats or locked clients out.
 
-        Every client can read the warnings, so they name neither holders nor folders.
-
-        Args:
-            change: A summary of the files that were just replaced. None if there are none, or if
-                `note` has stored it already.
-            served: A summary of the present files.
-            settings: The server's settings, whose folders are removed from the warnings.
-            wall_s: The present time, in seconds since 1970.
+        ``replaced`` is the configuration that ``current`` just replaced, unless there is none or it
+        has already been recorded. Any client can read alerts, so they omit users and directories.
         """
         texts = [
             f"{strip_directories(text, settings)} {DISMISS_ADVICE}"
-            for each in self._with(change, served, wall_s)
-            for text in _list_warnings(each, served, wall_s)
+            for snapshot in self._list_baselines(replaced, current, wall_s)
+            for text in _list_warnings(snapshot, current, wall_s)
         ]
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
     def record(
-        self, change: ConfigSnapshot | None, served: ConfigSummary, use: ClientUsage, wall_s: float
+        self,
+        replaced: ConfigSnapshot | None,
+        current: ConfigSummary,
+        usage: ClientUsage,
+        wall_s: float,
     ) -> None:
-        """Write to ``served.json`` a summary of the ``served`` files, and of their present ``use``.
+        """Persist the current configuration, so that the next startup can detect harmful changes.
 
-        If the server's files were just replaced, ``change`` is a summary of the old files. That
-        summary is stored too if the replacement causes a warning, for example about lost seats. The
-        warning can then be repeated after a restart. A failed write is ignored.
+        Earlier configurations, including the one just ``replaced``, are kept as long as comparing
+        against them produces a warning, so that it survives a restart. Write errors are ignored.
         """
-        earlier = self._with(change, served, wall_s)
-        warned = [each for each in earlier if _list_warnings(each, served, wall_s)]
-        self.unconfirmed = warned[-MAX_UNCONFIRMED:]
-        if self.last and _is_triad(self.last.config) and not _is_triad(served):
-            self._triad = self.last.config.servers
-            self._alone_since_s = wall_s
-        self.last = ConfigSnapshot(served, use)
-        members = {
+        baselines = self._list_baselines(replaced, current, wall_s)
+        with_warnings = [
+            snapshot for snapshot in baselines if _list_warnings(snapshot, current, wall_s)
+        ]
+        self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
+        if self.last and _is_triad(self.last.config) and not _is_triad(current):
+            self._last_triad_servers = self.last.config.servers
+            self._standalone_since_s = wall_s
+        self.last = ConfigSnapshot(current, usage)
+        data = {
             "version": FORMAT_VERSION,
-            "last": _as_json(self.last),
-            "unconfirmed": list(map(_as_json, self.unconfirmed)),
-            "triad": self._triad,
-            "alone_since_s": self._alone_since_s,
+            "last": _serialize_snapshot(self.last),
+            "unconfirmed": list(map(_serialize_snapshot, self.unconfirmed)),
+            "triad": self._last_triad_servers,
+            "alone_since_s": self._standalone_since_s,
         }
-        if (text := json.dumps(members)) != self._stored:
+        if (text := json.dumps(data)) != self._saved_json:
             with suppress(OSError):
-                write_json(self._path, members)
-                self._stored = text
+                write_json(self._path, data)
+                self._saved_json = text
 
-    def _with(
-        self, change: ConfigSnapshot | None, served: ConfigSummary, wall_s: float
+    def _list_baselines(
+        self, replaced: ConfigSnapshot | None, current: ConfigSummary, wall_s: float
     ) -> list[ConfigSnapshot]:
         """Return the summaries of earlier files to compare with the ``served`` files, for warnings.
 
         The list has the stored summaries that caused a warning before. It ends with ``change``, the
         summary of the files that were just replaced, unless that is None.
         """
-        if change is None:
+        if replaced is None:
             return self.unconfirmed
-        change = change._replace(
-            usage=change.usage._replace(recent_triad=self.recent_triad(wall_s))
+        replaced = replaced._replace(
+            usage=replaced.usage._replace(recent_triad=self.recent_triad(wall_s))
         )
-        recent = [each for each in self.unconfirmed if wall_s < each.until_s + WARNING_DURATION_S]
-        if any(_is_same(each.config, served, wall_s) for each in recent):
+        recent = [
+            snapshot
+            for snapshot in self.unconfirmed
+            if wall_s < snapshot.until_s + WARNING_DURATION_S
+        ]
+        if any(_is_equivalent(snapshot.config, current, wall_s) for snapshot in recent):
             # The administrator has put the earlier files back. The clients still fit those.
-            change = change._replace(until_s=0.0)
-        return [*self.unconfirmed, change]
+            replaced = replaced._replace(until_s=0.0)
+        return [*self.unconfirmed, replaced]
 
 
-def _is_triad(served: ConfigSummary) -> bool:
-    return "," in served.servers
+def _is_triad(config: ConfigSummary) -> bool:
+    return "," in config.servers
 
 
-def _is_same(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> bool:
+def _is_equivalent(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> bool:
     return not any(assess_change(one, other, ClientUsage(), PreviousServerGroups(), wall_s))
 
 
-def _list_warnings(earlier: ConfigSnapshot, served: ConfigSummary, wall_s: float) -> list[str]:
-    nameless = [FeatureCheckouts(each.feature, each.version) for each in earlier.usage.held]
-    use = earlier.usage._replace(held=nameless)
-    found = assess_change(earlier.config, served, use, PreviousServerGroups(), wall_s)
+def _list_warnings(baseline: ConfigSnapshot, current: ConfigSummary, wall_s: float) -> list[str]:
+    """Return warnings about a configuration change, without user names since clients see them.
+
+    Serious problems are always reported; other warnings expire after `WARNING_DURATION_S`.
+    """
+    anonymized = [FeatureCheckouts(held.feature, held.version) for held in baseline.usage.held]
+    usage = baseline.usage._replace(held=anonymized)
+    impact = assess_change(baseline.config, current, usage, PreviousServerGroups(), wall_s)
     texts = [
-        f"A reread would refuse the files of this start. {problem}" for problem in found.problems
+        f"The server started with files that a reread would have rejected. {problem}"
+        for problem in impact.problems
     ]
-    return texts + (found.warnings if wall_s < earlier.until_s + WARNING_DURATION_S else [])
+    return texts + (impact.warnings if wall_s < baseline.until_s + WARNING_DURATION_S else [])
 
 
-def _as_json(earlier: ConfigSnapshot) -> dict[str, object]:
-    return {"served": asdict(earlier.config), **earlier.usage._asdict(), "until_s": earlier.until_s}
+def _serialize_snapshot(snapshot: ConfigSnapshot) -> dict[str, object]:
+    return {
+        "served": asdict(snapshot.config),
+        **snapshot.usage._asdict(),
+        "until_s": snapshot.until_s,
+    }
 
 
-def _read_earlier(members: Mapping[str, Any]) -> ConfigSnapshot:
-    served = ConfigSummary.from_json(members["served"])
-    held = list(map(FeatureCheckouts._make, members["held"]))
-    use = ClientUsage(
-        held, bool(members["has_plain_clients"]), str(members.get("recent_triad", ""))
-    )
-    # A value of a wrong type must raise here, where it cannot keep the server from starting.
-    assess_change(served, served, use, PreviousServerGroups(), 0.0)
-    return ConfigSnapshot(served, use, float(members["until_s"]))
+def _parse_snapshot(data: Mapping[str, Any]) -> ConfigSnapshot:
+    config = ConfigSummary.from_json(data["served"])
+    held = list(map(FeatureCheckouts._make, data["held"]))
+    usage = ClientUsage(held, bool(data["has_plain_clients"]), str(data.get("recent_triad", "")))
+    # Trigger any type errors now, while they are caught, rather than later during startup.
+    assess_change(config, config, usage, PreviousServerGroups(), 0.0)
+    return ConfigSnapshot(config, usage, float(data["until_s"]))

@@ -1,12 +1,12 @@
-"""Say what new files do to seats and to clients, for ``check``, ``reread`` and a start. No I/O.
+"""Predict how a configuration change affects seats and clients. No I/O.
 
-All three call `assess_change`, and differ only in what they do with its result:
+``reread``, startup and ``check`` all call `assess_change`, and handle its result differently:
 
-    result     reread                  start                     check
-    changes    prints and logs them    logs them                 prints them
-    problems   refuses, unless forced  serves, and warns         as the reread, or else the start
-    warnings   warns                   warns                     warns
-    hold       grants no seat          grants no seat            exits with 2
+    field           reread                 startup           check
+    changes         prints and logs        logs              prints
+    problems        rejects unless forced  serves and warns  like reread, or else like startup
+    warnings        warns                  warns             warns
+    blocked_reason  grants no seats        grants no seats   exits with status 2
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ from palserver.model.alerts import abbreviate_names
 
 
 class ClientUsage(NamedTuple):
-    """Who uses a server at present, so that it can tell whom a change of its files would affect.
+    """How clients currently use the server, which determines who a change would affect.
+
+    The field names are stored in ``served.json`` and must not change.
 
     Attributes:
         held: The checkouts of each feature and version.
-        has_plain_clients: Whether a server with TLS also has clients that connect without TLS, as
-            ``--allow-plain`` permits.
-        recent_triad: The SERVERNAME of the triad in which this server has lately served. If the
-            server has since become a single server, clients may still have that SERVERNAME.
+        has_plain_clients: Whether a server with TLS also has plaintext clients (``--allow-plain``).
+        recent_triad: The SERVERNAME of the triad that this server was recently in. Clients may
+            still use it after the server has become standalone.
     """
 
     held: Sequence[FeatureCheckouts] = ()
@@ -42,14 +43,13 @@ class ClientUsage(NamedTuple):
 
 
 class ChangeImpact(NamedTuple):
-    """What a server's new license, options or certificates do, in sentences to print.
+    """The effects of a configuration change, as messages for the administrator.
 
     Attributes:
-        changes: How the new files differ from the files that were served before.
-        problems: How the new files take seats from running programs, or lock all clients out.
-        warnings: What else the administrator must do, such as redirect the clients.
-        hold: Why the server would hold back with the new files, because another server grants
-            the same seats; empty if it would not.
+        changes: How the new configuration differs from the previous one.
+        problems: How it revokes seats from running applications, or locks all clients out.
+        warnings: What else the administrator must do, such as redirecting clients.
+        blocked_reason: Why the server would grant no seats, to avoid split-brain; otherwise empty.
     """
 
     changes: list[str]
@@ -79,12 +79,15 @@ def assess_change(
     )
     warnings = []
     if before:
-        warnings = [*_new_names(before, after, usage), *_new_transport(before, after, usage)]
+        warnings = [
+            *_warn_about_new_addresses(before, after, usage),
+            *_warn_about_tls_change(before, after, usage),
+        ]
     warnings += [
-        f"{each.node} has had the same seats as this server, and still runs with another license."
+        f"{server.node} has had the same seats as this server, and still runs with another license."
         " If this server has the right license, run `palserver service --uninstall` there."
         " Otherwise put the right license back here, and restart."
-        for each in (*previous_servers.starting, *previous_servers.idle)
+        for server in (*previous_servers.starting, *previous_servers.idle)
     ]
     if previous_servers.competing:
         warnings.append(format_split_brain_warning(previous_servers.competing))
@@ -94,41 +97,43 @@ def assess_change(
 
 
 def format_split_brain_warning(servers: Sequence[ServerStatus]) -> str:
-    """Warn that these former servers grant the same seats, although this server no longer waits."""
-    names = abbreviate_names(sorted({each.node for each in servers}))
+    """Warn that these previous servers grant the same seats while this server is also serving."""
+    names = abbreviate_names(sorted({server.node for server in servers}))
     return (
-        f"The seats of this server are also served by {names}, so they can be granted twice. Run"
-        " `palserver service --uninstall` on each retired machine. If both sides have their own"
-        " license, `palserver reread --force` dismisses this warning."
+        f"This server's seats are also served by {names}, so they can be granted twice. Run"
+        " `palserver service --uninstall` on each retired machine. If the servers are licensed"
+        " separately, run `palserver reread --force` to dismiss this warning."
     )
 
 
 def format_blocked_reason(servers: Sequence[ServerStatus]) -> str:
-    """Say why a server grants no seat while these former servers run; empty if there are none."""
+    """Explain that serving is paused to avoid split-brain with ``servers``; "" if none."""
     if not servers:
         return ""
-    names = abbreviate_names(sorted({each.node for each in servers}))
-    serves = "still serves" if any(each.master for each in servers) else "is about to serve"
+    names = abbreviate_names(sorted({server.node for server in servers}))
+    verb = "still serves" if any(server.master for server in servers) else "is about to serve"
     is_triad = len(servers[0].triad) > 1
-    who = f"The triad of {names}" if is_triad else names
+    subject = f"The triad of {names}" if is_triad else names
     other = "that triad" if is_triad else "that server"
     text = (
-        f"{who} {serves} the seats of this state folder. This server grants none meanwhile, since"
-        " each would be granted twice. If this server has the wrong license, put the right one"
-        f" back, and restart it. Otherwise stop {other}; this server then begins by itself."
+        f"{subject} {verb} the same seats. To avoid granting them twice, this server is not"
+        " accepting checkouts. If it has the wrong license, restore the correct one and restart it."
+        f" Otherwise, stop {other}, and this server will start serving automatically."
     )
-    both = " If you have bought both licenses, `palserver reread --force` ends the wait."
-    return text if is_triad else text + both
+    force_hint = " If you purchased both licenses, run `palserver reread --force` to stop waiting."
+    return text if is_triad else text + force_hint
 
 
-def _new_names(before: ConfigSummary, after: ConfigSummary, use: ClientUsage) -> Iterator[str]:
+def _warn_about_new_addresses(
+    before: ConfigSummary, after: ConfigSummary, usage: ClientUsage
+) -> Iterator[str]:
     """Warn if the new license gives the primary or secondary a name that clients do not know.
 
     Running programs would lose their seats as soon as that server is master.
     """
     old = before.servers.split(",")
     new = after.servers.split(",")
-    known = [*old, *use.recent_triad.split(",")] if len(old) == 1 and use.recent_triad else old
+    known = [*old, *usage.recent_triad.split(",")] if len(old) == 1 and usage.recent_triad else old
     # A single server that grows to three needs a new name as its secondary.
     places = zip(("primary", "secondary")[: len(old)], new, strict=False)
     unknown = {role: name for role, name in places if not matches_any_server(name, known)}
@@ -149,14 +154,16 @@ def _new_names(before: ConfigSummary, after: ConfigSummary, use: ClientUsage) ->
             )
 
 
-def _new_transport(before: ConfigSummary, after: ConfigSummary, use: ClientUsage) -> Iterator[str]:
+def _warn_about_tls_change(
+    before: ConfigSummary, after: ConfigSummary, usage: ClientUsage
+) -> Iterator[str]:
     """Warn if turning TLS on or off, or dropping ``--allow-plain``, locks some clients out."""
     had_tls = "TLS" in before.certificates
     has_tls = "TLS" in after.certificates
     if had_tls and not has_tls:
-        yield "TLS is off now: clients with TLS=yes cannot connect, and lose their seats."
-    elif has_tls and not after.allows_plain and (use.has_plain_clients or not had_tls):
+        yield "TLS is now disabled. Clients with TLS=yes cannot connect and will lose their seats."
+    elif has_tls and not after.allows_plain and (usage.has_plain_clients or not had_tls):
         yield (
-            "Clients without TLS cannot connect any more, and lose their seats. Have allow-plain"
-            " set until all clients have TLS=yes."
+            "Clients without TLS can no longer connect and will lose their seats. Enable"
+            " allow-plain until all clients use TLS=yes."
         )

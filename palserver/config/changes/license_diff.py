@@ -1,8 +1,7 @@
-"""Say how the lines of new license files differ from the old lines, keyword by keyword. No I/O.
+"""Compare old and new license lines field by field. No I/O.
 
-In this module a *term* is anything that a license line says, such as its count or its BORROW. The
-terms are taken from all fields of a parsed line, and not from a list of known keywords. So a
-keyword that a later release adds is compared without a change here.
+The fields come from the parsed lines rather than from a list of known keywords, so keywords added
+in later releases are compared automatically.
 """
 
 from __future__ import annotations
@@ -17,52 +16,54 @@ from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
 LineFields = Mapping[str, str]
-"""The content of one license line: the value of each keyword, or "" for a keyword without one."""
+"""The fields of one license line by name. A keyword without a value maps to an empty string."""
 
 LinesBySubject = Mapping[str, Sequence[LineFields]]
-"""License lines, grouped under the name of their feature or under a label such as ``SERVER 1``."""
+"""License lines grouped by subject: a feature name, or a label such as ``SERVER 1``."""
 
 SEAT_AND_DATE_FIELDS = frozenset({"kind", "version", "count", "expiry", "START"})
 
-# Members of a line that are not compared: line numbers, members that only repeat the keywords, and
-# signatures. A signature changes with every edit, and `changes` compares its key.
-_NO_TERMS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
-_KEYWORDS = {"heartbeat_interval_s": "HEARTBEAT_INTERVAL", "primary_is_master": "PRIMARY_IS_MASTER"}
+# Line numbers, fields that duplicate the keywords, and signatures. A signature changes with every
+# edit, so `comparison` compares the signing key instead.
+_IGNORED_FIELDS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
+_KEYWORD_BY_FIELD = {
+    "heartbeat_interval_s": "HEARTBEAT_INTERVAL",
+    "primary_is_master": "PRIMARY_IS_MASTER",
+}
 
 MAX_COMPARED_LINES = 20
-"""The most changed license lines of one feature that a reread describes one by one.
-
-Each is compared with as many old lines, so the work grows with the square of this number.
-"""
+"""How many changed lines of one feature are described individually. The cost is quadratic."""
 
 
-def group_line_fields(joined: LicenseFile) -> dict[str, list[LineFields]]:
-    """Return the keywords and values of each license line, grouped by the line's subject.
+def group_line_fields(license_file: LicenseFile) -> dict[str, list[LineFields]]:
+    """Prepare a license for diffing: group its lines by feature, or by a label like ``SERVER 1``.
 
-    A subject is the name of a feature, or a label such as ``SERVER 1``.
-
-    Lines that are not served today are included, such as a renewal that has not started.
+    Inactive lines are included, such as a renewal that has not started.
     """
     lines: list[tuple[str, FeatureLine | PackageLine | ServerLine | VendorLine]] = [
-        *((f"SERVER {number}", line) for number, line in enumerate(joined.servers, 1)),
-        *((f"VENDOR {line.name}", line) for line in joined.vendors),
-        *((f"PACKAGE {line.name}", line) for line in joined.packages),
-        *((line.name, line) for line in joined.features),
+        *((f"SERVER {number}", line) for number, line in enumerate(license_file.servers, 1)),
+        *((f"VENDOR {line.name}", line) for line in license_file.vendors),
+        *((f"PACKAGE {line.name}", line) for line in license_file.packages),
+        *((line.name, line) for line in license_file.features),
     ]
-    terms: dict[str, list[LineFields]] = {}
+    groups: dict[str, list[LineFields]] = {}
     for subject, line in lines:
-        terms.setdefault(subject, []).append(_read_terms(line))
-    return terms
+        groups.setdefault(subject, []).append(_extract_fields(line))
+    return groups
 
 
-def _read_terms(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> LineFields:
-    members = [(_KEYWORDS.get(e.name, e.name), getattr(line, e.name)) for e in fields(line)]
-    # Of a repeated keyword the first counts.
-    members += dict(reversed(getattr(line, "attributes", ()))).items()
+def _extract_fields(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> LineFields:
+    """Flatten a license line into name-value strings for diffing, with secrets redacted."""
+    pairs = [
+        (_KEYWORD_BY_FIELD.get(field.name, field.name), getattr(line, field.name))
+        for field in fields(line)
+    ]
+    # If a keyword is repeated, its first occurrence wins.
+    pairs += dict(reversed(getattr(line, "attributes", ()))).items()
     return {
         name: "" if value is True else hide_secrets(str(value), guesses=False)
-        for name, value in members
-        if name not in _NO_TERMS and value is not None and value is not False
+        for name, value in pairs
+        if name not in _IGNORED_FIELDS and value is not None and value is not False
     }
 
 

@@ -1,4 +1,4 @@
-"""Work out which changed settings a reread puts in force, and which wait for a restart."""
+"""Determine which changed settings a reread applies, and which require a restart."""
 
 from __future__ import annotations
 
@@ -19,15 +19,13 @@ FileLoader = Callable[[Settings, ServerLine], LoadedFiles]
 
 
 class RereadPlan(NamedTuple):
-    """The files and settings that a server would run with after a reread, and after a restart.
+    """The files and settings that would be active after a reread, and after a restart.
 
-    The two differ if a setting was changed that a running server cannot apply, such as ``listen``.
+    They differ if a running server cannot apply a changed setting, such as ``listen``.
 
     Attributes:
-        reread: The files and settings that a reread would put in force.
-        restart: The files and settings of the next start.
-        changes: The settings that a reread would change, each with a text like "from 30 to 45".
-        waiting: The changed settings that only a restart applies, in the same form.
+        live_changes: The settings that a reread changes, with descriptions like "from 30 to 45".
+        pending_restart: The changed settings that require a restart, in the same format.
     """
 
     after_reread: LoadedFiles
@@ -37,59 +35,64 @@ class RereadPlan(NamedTuple):
 
 
 def plan_reread(running: LoadedFiles, load: FileLoader, flags: Sequence[str] = ()) -> RereadPlan:
-    """Read the settings and files of a running server again, without putting them in force.
+    """Reload a running server's settings and files without applying them.
 
-    ``running`` is what is in force now, and ``read`` reads the files for given settings. ``flags``
-    are command-line arguments that the administrator has given to ``palserver check``; they
-    override the server's own. Blocks. Raises ConfigError.
+    ``flags`` are the arguments of ``palserver check``, which override the server's. Blocks. Raises
+    ConfigError.
     """
-    now = running.settings
-    with reword_errors(now):
-        wanted = now.origin.reload(flags) if now.origin else now
-    live = merge_reloadable_settings(now, wanted)
-    with reword_errors(wanted):
-        restart = load(wanted, running.server)
-        # Only a settings file is checked so strictly. Earlier releases accepted such values as
-        # flags, and those must stay accepted.
-        if wanted.config:
-            _check_edit(now, wanted, restart)
-        # Only a start applies another number of servers, and a start chooses its line by --node.
-        if restart.license.is_triad != running.license.is_triad:
-            find_local_server_line(restart.license, get_local_hostids(restart.license), wanted.node)
-    next_settings = fill_derived_settings(wanted, restart)
-    # The license of a triad cannot be read with the settings of a single server, nor the reverse.
-    if live.uses_etcd != next_settings.uses_etcd or not diff_settings(live, next_settings):
-        reread = restart
-    elif now.tls_cert and not wanted.tls_cert:
-        # TLS goes on until the restart, but the settings no longer name its files, which may be
-        # deleted by now.
-        plain = load(replace(live, tls_cert=None, tls_key=None, allow_plain=False), running.server)
-        certificates = {**plain.certificates, "TLS": running.certificates["TLS"]}
-        reread = replace(plain, tls=running.tls, certificates=certificates)
+    current = running.settings
+    with reword_errors(current):
+        new = current.origin.reload(flags) if current.origin else current
+    reread_settings = merge_reloadable_settings(current, new)
+    with reword_errors(new):
+        restart_files = load(new, running.server)
+        # Flags are exempt, because values that earlier releases accepted must keep working.
+        if new.config:
+            _validate_for_restart(current, new, restart_files)
+        # Changing the number of servers requires a restart, which selects the line by --node.
+        if restart_files.license.is_triad != running.license.is_triad:
+            find_local_server_line(
+                restart_files.license, get_local_hostids(restart_files.license), new.node
+            )
+    restart_settings = fill_derived_settings(new, restart_files)
+    # A triad license cannot be loaded with standalone settings, or vice versa.
+    if reread_settings.uses_etcd != restart_settings.uses_etcd or not diff_settings(
+        reread_settings, restart_settings
+    ):
+        reread_files = restart_files
+    elif current.tls_cert and not new.tls_cert:
+        # TLS stays enabled until the restart. Reuse the context, as its files may be gone already.
+        without_tls = load(
+            replace(reread_settings, tls_cert=None, tls_key=None, allow_plain=False), running.server
+        )
+        certificates = {**without_tls.certificates, "TLS": running.certificates["TLS"]}
+        reread_files = replace(without_tls, tls=running.tls, certificates=certificates)
     else:
-        reread = load(live, running.server)
-    live = replace(live, server_key=reread.key_path)
+        reread_files = load(reread_settings, running.server)
+    reread_settings = replace(reread_settings, server_key=reread_files.key_path)
     return RereadPlan(
-        after_reread=replace(reread, settings=live),
-        after_restart=replace(restart, settings=next_settings),
-        live_changes=diff_settings(now, live),
-        pending_restart=diff_settings(live, next_settings),
+        after_reread=replace(reread_files, settings=reread_settings),
+        after_restart=replace(restart_files, settings=restart_settings),
+        live_changes=diff_settings(current, reread_settings),
+        pending_restart=diff_settings(reread_settings, restart_settings),
     )
 
 
-def _check_edit(now: Settings, wanted: Settings, restart: LoadedFiles) -> None:
+def _validate_for_restart(current: Settings, new: Settings, restart_files: LoadedFiles) -> None:
     """Raise ConfigError if the server would serve nobody after a restart with edited settings.
 
     ``now`` are the settings in force, ``wanted`` the edited settings, and ``restart`` the files
     that the next start would read.
     """
-    if wanted.node != now.node:
+    if new.node != current.node:
         # A running server keeps its SERVER line, but a start chooses one by this setting.
-        find_local_server_line(restart.license, get_local_hostids(restart.license), wanted.node)
+        find_local_server_line(
+            restart_files.license, get_local_hostids(restart_files.license), new.node
+        )
     # `compare` judges only a certificate that replaces another one.
-    first = None if now.tls_cert else restart.certificates.get("TLS")
-    if first and clock.wall_s() >= first.until_s:
+    certificate = None if current.tls_cert else restart_files.certificates.get("TLS")
+    if certificate and clock.wall_s() >= certificate.until_s:
         raise ConfigError(
-            f"{wanted.tls_cert}: the TLS certificate expired on {format_expiry_date(first.until_s)}.",
+            f"{new.tls_cert}: the TLS certificate expired on {format_expiry_date(certificate.until_s)}.",
             advice="Get a new one before you restart the server.",
         )

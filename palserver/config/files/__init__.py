@@ -1,1 +1,14 @@
-"""Load and validate the license, options, key and certificate files."""
+"""Load and validate the license, options, key and certificate files.
+
+Modules:
+
+    loader            the entry point, `load_files`
+    license_sources   the license files and the options file
+    license_schedule  license changes that take effect on a future date
+    client_license    the license text that is sent to clients
+    access_keys       the access key file
+    tls               certificates and their private keys
+    fingerprint       detecting edits on disk
+    license_paths     the last known good license files, stored across restarts
+    options_tracker   detecting that the options file has disappeared
+"""

@@ -1,6 +1,6 @@
-"""Read the file of ``--access-keys``.
+"""Read the ``--access-keys`` file.
 
-Any line may be a secret access key, so errors and warnings give only the number of a line.
+Any line may be a secret, so messages give line numbers and never quote the content.
 """
 
 from __future__ import annotations
@@ -17,59 +17,64 @@ from palserver.config.settings import Settings
 from palserver.model.alerts import Alert
 from palserver.wire.guard import hash_access_key
 
-_FILE = FileFormatSpec(
+_FILE_FORMAT = FileFormatSpec(
     content="access keys", limit_bytes=1 << 20, error=ConfigError, save_as="UTF-8"
 )
-_ADVICE = "Write one key on each line. `openssl rand -hex 16` prints a good one."
-# These lines were hardly meant as keys. They stay valid, since a client may be using one.
-_STRAY = {
-    r"^(?:[\W_]+|(.{1,3})\1+.{0,2})$|[-=*~]{4}|^\[.*\]$|:$": "this looks like a ruler or a"
-    " heading, but it is a valid access key, and anybody can guess it. Put # before it.",
-    r"^(?:;|//|::|<!--)": "this looks like a comment, but the whole line is a valid access key."
-    " Only # begins a comment.",
-    r"[^,;|]{16}[,;|]|[,;|][^,;|]{16}": "this looks like a list, but the whole line is one access"
-    " key. Write each key on a line of its own, without a separator.",
-    r"^[A-Za-z_.-]+[:=][^=]{16}|^<.*>$|^\w+://": "this looks like a key with a name or with"
-    " brackets, but the whole line is the access key. Write only the key.",
+_ADVICE = "Put one key on each line. To generate a key, run `openssl rand -hex 16`."
+# Such lines are probably not intended as keys. They stay valid, since a client may be using one.
+_SUSPICIOUS_PATTERNS = {
+    r"^(?:[\W_]+|(.{1,3})\1+.{0,2})$|[-=*~]{4}|^\[.*\]$|:$": "this looks like a divider or a"
+    " heading, but it is accepted as an access key and is easy to guess. Comment it out with #.",
+    r"^(?:;|//|::|<!--)": "this looks like a comment, but the entire line is accepted as an access"
+    " key. Comments must start with #.",
+    r"[^,;|]{16}[,;|]|[,;|][^,;|]{16}": "this looks like a list, but the entire line is treated as"
+    " one access key. Put each key on its own line, without separators.",
+    r"^[A-Za-z_.-]+[:=][^=]{16}|^<.*>$|^\w+://": "this looks like a key with a label or"
+    " brackets, but the entire line is treated as the access key. Remove everything but the key.",
 }
 
 
 def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
-    """Return the digest of each access key in a file, and warnings about suspicious lines.
+    """Return the hash of each access key in a file, and warnings about suspicious lines.
 
-    A line is suspicious if it looks like a heading, a comment or a list. It still counts as an
-    access key.
-
-    The digests and warnings are empty if ``path`` is None. Blocks. Raises ConfigError.
+    A line that looks like a heading, comment or list is suspicious, but is still accepted as a key.
+    Both results are empty if ``path`` is None. Blocks. Raises ConfigError.
     """
     if path is None:
         return frozenset(), []
-    text = "".join(decode_chunks([read_source(path, _FILE)[0]], str(path)))
-    keys = set()
+    text = "".join(decode_chunks([read_source(path, _FILE_FORMAT)[0]], str(path)))
+    digests = set()
     warnings = []
     for number, line in enumerate(split_text(text), start=1):
         key = line.strip()
         if not key or key.startswith("#"):
             continue
         if len(key) < MIN_SECRET_LENGTH:
-            what = f"an access key must have at least {MIN_SECRET_LENGTH} characters"
-            raise make_line_error(str(path), number, what, _ADVICE)
+            problem = f"an access key must have at least {MIN_SECRET_LENGTH} characters"
+            raise make_line_error(str(path), number, problem, _ADVICE)
         if not is_valid_in_header(key):
-            what = "an access key must be one word of ASCII letters, digits and signs"
+            problem = "an access key may contain only ASCII letters, digits and punctuation"
             raise make_line_error(
-                str(path), number, what, f"{_ADVICE} A comment needs its own line."
+                str(path), number, problem, f"{_ADVICE} Comments must be on separate lines."
             )
         if re.fullmatch(r"""(?i)\w*ACCESS_KEY=.+|".+"|'.+'""", key):
-            what = "an access key must stand alone, without quotes or the name of a setting"
-            raise make_line_error(str(path), number, what, _ADVICE)
-        if doubt := next((why for form, why in _STRAY.items() if re.search(form, key)), ""):
-            warnings.append(f"{path}, line {number}: {doubt}")
+            problem = "an access key must not be quoted or prefixed with a setting name"
+            raise make_line_error(str(path), number, problem, _ADVICE)
+        if warning := next(
+            (
+                message
+                for pattern, message in _SUSPICIOUS_PATTERNS.items()
+                if re.search(pattern, key)
+            ),
+            "",
+        ):
+            warnings.append(f"{path}, line {number}: {warning}")
         else:
             register_secret(key)
-        keys.add(hash_access_key(key.encode()))
-    if not keys:
-        raise ConfigError(f"{path} has no access key.", path=str(path), advice=_ADVICE)
-    return frozenset(keys), warnings
+        digests.add(hash_access_key(key.encode()))
+    if not digests:
+        raise ConfigError(f"{path} contains no access keys.", path=str(path), advice=_ADVICE)
+    return frozenset(digests), warnings
 
 
 def check_access_key_exposure(settings: Settings) -> list[Alert]:
@@ -80,10 +85,10 @@ def check_access_key_exposure(settings: Settings) -> list[Alert]:
     if not settings.access_keys:
         return []
     if settings.tls_cert and settings.allow_plain:
-        advice = "Give all clients TLS=yes, remove --allow-plain, and then change the keys."
+        advice = "Set TLS=yes on all clients, remove --allow-plain, and then rotate the keys."
     elif settings.tls_cert or settings.trusted_proxy:
         return []
     else:
         advice = "Add --tls-cert."
-    what = "Access keys travel without TLS, so anybody on the network can read them."
-    return [Alert(kind="access-keys", text=f"{what} {advice}")]
+    problem = "Access keys are sent without TLS, so anyone on the network can read them."
+    return [Alert(kind="access-keys", text=f"{problem} {advice}")]

@@ -1,7 +1,7 @@
-"""The license text that a server sends to clients that check signatures. No I/O.
+"""Format the license text that is sent to clients that verify signatures. No I/O.
 
-Anybody may ask the server for this text, so it has only what a client needs for the check. It omits
-comments, paths, and lower-case keywords, which administrators use for private notes.
+Anyone can request this text, so it contains only what verification needs. It omits comments, paths,
+and lowercase keywords, which administrators use for private notes.
 """
 
 from __future__ import annotations
@@ -18,71 +18,71 @@ from palclient.licenses.file.reader import KEYWORDS
 from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import DiagnosticLog, Token
 
-_is_plain = re.compile(r"[!-\[\]-~]*").fullmatch  # ASCII without blanks and backslashes
+_is_safe_unquoted = re.compile(r"[!-\[\]-~]*").fullmatch  # ASCII without spaces or backslashes
 
 
-def format_client_license(served: LicenseFile, today: date) -> str:
-    """Return the license text that a server sends to clients that check signatures.
+def format_client_license(license_file: LicenseFile, today: date) -> str:
+    """Return the public license text that clients use to verify signatures.
 
-    It has the SERVER lines, the vendors' names, and the package and feature lines of ``served``.
+    It keeps the SERVER lines, vendor names, and package and feature lines, without private notes.
     """
-    records = {
-        record.tokens[0].line: record
-        for record in read_logical_lines(served.text, KEYWORDS, DiagnosticLog())
+    source_lines = {
+        source_line.tokens[0].line: source_line
+        for source_line in read_logical_lines(license_file.text, KEYWORDS, DiagnosticLog())
     }
-    licenses: list[FeatureLine | PackageLine] = [*_order_packages(served, today)]
-    licenses += [line for line in served.features if not line.superseded_by]
-    lines = [_write_tokens(records[server.line].tokens) for server in served.servers]
-    lines += [f"VENDOR {vendor.name}" for vendor in served.vendors]
-    lines += [_write_tokens(_without_notes(records[line.line], line)) for line in licenses]
+    licenses: list[FeatureLine | PackageLine] = [*_order_packages(license_file, today)]
+    licenses += [line for line in license_file.features if not line.superseded_by]
+    lines = [_format_tokens(source_lines[server.line].tokens) for server in license_file.servers]
+    lines += [f"VENDOR {vendor.name}" for vendor in license_file.vendors]
+    lines += [
+        _format_tokens(_strip_private_notes(source_lines[line.line], line)) for line in licenses
+    ]
     return "\n".join([*lines, ""])
 
 
-def _without_notes(record: LogicalLine, line: FeatureLine | PackageLine) -> list[Token]:
+def _strip_private_notes(source_line: LogicalLine, line: FeatureLine | PackageLine) -> list[Token]:
     notes = {key for key, _ in line.attributes if key.islower() and key != "sign"}
-    return [token for token in record.tokens if token.key not in notes]
+    return [token for token in source_line.tokens if token.key not in notes]
 
 
-def _order_packages(served: LicenseFile, today: date) -> list[PackageLine]:
-    """Return the PACKAGE lines to send to clients, with the most useful lines first.
+def _order_packages(license_file: LicenseFile, today: date) -> list[PackageLine]:
+    """Return the licensed PACKAGE lines, sorted for compatibility with old clients.
 
-    A PACKAGE line is sent only if a feature line licenses its package. The order matters because a
-    client up to release 0.3.0 reads only the first PACKAGE line of each name and version.
+    Clients up to 0.3.0 read only the first line for each package name and version, and reject any
+    component that it does not list. Old servers sent the first line in file order, so such clients
+    may depend on that line's components.
     """
-    enabled = [(line, package) for line, package, _ in iter_enabled_packages(served)]
-    valid = {package.line for line, package in enabled if not line.is_expired(today)}
-    first_in_files = {_identify(package): package for package in reversed(served.packages)}
+    enabled = [(feature, package) for feature, package, _ in iter_enabled_packages(license_file)]
+    unexpired = {package.line for feature, package in enabled if not feature.is_expired(today)}
+    first_by_key = {_package_key(package): package for package in reversed(license_file.packages)}
 
-    # An old client refuses a component that the first line lacks. An old server sent it the line
-    # that comes first in the license files, so the client may rely on that line's components. Hence
-    # the order: lines whose license has not ended, then lines with more of those components, then
-    # lines with more components in all.
-    def rank(package: PackageLine) -> tuple[bool, int, int, int]:
-        own = _factors(package)
-        earlier = _factors(first_in_files[_identify(package)])
-        kept = sum(own.get(name, 0) >= factor for name, factor in earlier.items())
-        return package.line not in valid, -kept, -len(own), package.line
+    def sort_key(package: PackageLine) -> tuple[bool, int, int, int]:
+        # Prefer unexpired lines, then those with most of the original components, then larger ones.
+        components = _component_counts(package)
+        original = _component_counts(first_by_key[_package_key(package)])
+        retained = sum(components.get(name, 0) >= count for name, count in original.items())
+        return package.line not in unexpired, -retained, -len(components), package.line
 
-    return sorted({package.line: package for _, package in enabled}.values(), key=rank)
+    return sorted({package.line: package for _, package in enabled}.values(), key=sort_key)
 
 
-def _identify(package: PackageLine) -> object:
+def _package_key(package: PackageLine) -> object:
     return package.vendor, package.name, version_key(package.version or "")
 
 
-def _factors(package: PackageLine) -> dict[str, int]:
+def _component_counts(package: PackageLine) -> dict[str, int]:
     return {part.name: 1 if part.count is None else part.count for part in package.components}
 
 
-def _write_tokens(tokens: Iterable[Token]) -> str:
-    return " ".join(map(_write_token, tokens))
+def _format_tokens(tokens: Iterable[Token]) -> str:
+    return " ".join(map(_format_token, tokens))
 
 
-def _write_token(token: Token) -> str:
-    """Return a token as license text, with quotes around its value where it needs them."""
+def _format_token(token: Token) -> str:
+    """Format a token as license text, quoting its value if necessary."""
     if token.is_quoted:
         return f'"{token.text}"'
-    if _is_plain(token.text):
+    if _is_safe_unquoted(token.text):
         return token.text
-    plain_length = len(token.key) + 1
-    return f'{token.text[:plain_length]}"{token.text[plain_length:]}"'
+    prefix_length = len(token.key) + 1
+    return f'{token.text[:prefix_length]}"{token.text[prefix_length:]}"'

@@ -1,4 +1,4 @@
-"""Notice that the files of a server have changed on its disk, without reading them."""
+"""Detect changes to the server's files on disk without reading them."""
 
 from __future__ import annotations
 
@@ -11,25 +11,24 @@ from palclient.licenses.site_files import list_licenses
 from palserver.config.files.loader import LoadedFiles
 
 
-def fingerprint_files(*known: LoadedFiles) -> object:
-    """Return a value that changes when one of a server's files is edited, added or removed.
+def fingerprint_files(*configs: LoadedFiles) -> object:
+    """Return a value that changes when a file of these configurations is edited, added or removed.
 
-    Each argument is a result of `read_files`, and names the files and license folders to watch. The
-    value is made of their paths, sizes and times. Blocks, but reads no file's content.
+    Only metadata is read, so this is cheap enough for polling. Blocks.
     """
     paths = {
-        str(path) for files in known for path in (*files.implicit_paths, *files.settings.paths())
+        str(path) for files in configs for path in (*files.implicit_paths, *files.settings.paths())
     }
-    licenses = {path for files in known for path in files.settings.licenses}
-    for folder in filter(os.path.isdir, licenses):
+    licenses = {path for files in configs for path in files.settings.licenses}
+    for directory in filter(os.path.isdir, licenses):
         with suppress(ConfigError):
-            paths.update(list_licenses(str(folder)))
-    return [_stamp(path) for path in sorted(paths)]
+            paths.update(list_licenses(str(directory)))
+    return [_file_metadata(path) for path in sorted(paths)]
 
 
-def _stamp(path: str) -> object:
+def _file_metadata(path: str) -> object:
     try:
-        found = Path(path).stat()
+        stat = Path(path).stat()
     except (OSError, ValueError):
         return path
-    return path, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return path, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns

@@ -1,7 +1,7 @@
-"""``licenses.json``: the paths of the license files that were last in force. All calls block.
+"""``licenses.json``: the paths of the last known good license files. All calls block.
 
-If somebody puts a broken file into the license folder, a reread is refused, and the server goes on
-with its old files. With this list, a restart can go on with the same files too.
+If an invalid file is added to the license directory, a reread fails and the server keeps its
+current files. This list lets it fall back to the same files after a restart.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ LICENSE_PATHS_FILE = "licenses.json"
 FORMAT_VERSION = 1
 
 
-def save_license_paths(folder: Path, paths: Collection[str]) -> None:
-    """Store the paths of the served license files in a state folder. A failed write is ignored."""
-    if {*paths} != read_license_paths(folder):
+def save_license_paths(state_dir: Path, paths: Collection[str]) -> None:
+    """Store the paths of the active license files. Write errors are ignored."""
+    if {*paths} != read_license_paths(state_dir):
         with suppress(OSError):
             write_json(
-                folder / LICENSE_PATHS_FILE, {"version": FORMAT_VERSION, "licenses": sorted(paths)}
+                state_dir / LICENSE_PATHS_FILE,
+                {"version": FORMAT_VERSION, "licenses": sorted(paths)},
             )
 
 
@@ -43,11 +44,8 @@ def find_last_good_licenses(settings: Settings) -> list[Path]:
     return list(map(Path, found)) if served == {*found} else []
 
 
-def read_license_paths(folder: Path) -> set[str]:
-    """Return the paths of the license files that were last in force, from the state folder.
-
-    The set is empty if ``licenses.json`` is missing or damaged.
-    """
+def read_license_paths(state_dir: Path) -> set[str]:
+    """Return the stored paths, or an empty set if ``licenses.json`` is missing or corrupt."""
     with suppress(OSError, ValueError, LookupError, TypeError):
-        return set(read_json(folder / LICENSE_PATHS_FILE)["licenses"])
+        return set(read_json(state_dir / LICENSE_PATHS_FILE)["licenses"])
     return set()

@@ -1,8 +1,8 @@
-"""Find the future days on which a server will switch to other lines of its license files. No I/O.
+"""Find the future dates on which the active license lines change. No I/O.
 
-With several license files, the date decides which FEATURE lines are served. For example, a renewal
-replaces the old license on its start date. The server needs these days to switch on time, and to
-leave out the warning about an ending license if a renewal follows.
+With several license files, the date determines which FEATURE lines are served. For example, a
+renewal replaces the old license on its start date. The server uses these dates to switch on time,
+and to suppress the expiry warning for a license that has been renewed.
 """
 
 from __future__ import annotations
@@ -23,17 +23,13 @@ from palserver.model.timing import LONG_AGO, NEVER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicenseSchedule:
-    """The days on which other license lines will be served, as when a renewal starts.
-
-    Times are in seconds since 1970.
+    """Upcoming changes to the active license lines. Times are Unix timestamps.
 
     Attributes:
-        from_s: The start of the period for which this object is valid.
-        until_s: The end of that period. The server must then choose its license lines again.
-        pools: Maps the time of each coming change to the license lines of each feature from then
-            on. It has only the changes within the next ``--warn-days`` days.
-        new_keys: A warning for each of these changes after which a feature is signed with another
-            publisher's key.
+        from_s: The start of the period in which this schedule is valid.
+        until_s: The end of that period, when the active lines must be selected again.
+        upcoming_pools: Each feature's lines after each change within ``--warn-days``, by time.
+        key_change_warnings: A warning for each of those changes that introduces a new signing key.
     """
 
     from_s: float = LONG_AGO
@@ -43,40 +39,45 @@ class LicenseSchedule:
 
 
 def build_license_schedule(
-    sources: LicenseSources, served: LicenseFile, wall_s: float, warning_period_s: float
+    sources: LicenseSources, active: LicenseFile, wall_s: float, warning_period_s: float
 ) -> LicenseSchedule:
-    """Return how the served license lines will change soon, for example when a renewal starts.
+    """Find the license changes due within the warning period, such as the start of a renewal.
 
-    ``wall_s`` is the present time, and ``notice_s`` is how many seconds to look ahead. ``sources``
-    has all lines of the license files, and ``served`` has the lines that are served now.
+    The server uses the schedule to switch licenses on time, and to warn in advance.
     """
-    joined = sources.merged_license
-    if not depends_on_date(joined):
+    merged = sources.merged_license
+    if not depends_on_date(merged):
         return LicenseSchedule()
-    turns = [datetime.combine(day, time(), UTC).timestamp() for day in list_change_dates(joined)]
-    # The result changes on each of these days, and also ``notice_s`` before, when warnings begin.
-    marks = [*turns, *(each - warning_period_s for each in turns)]
-    chosen = {
-        turn: select_active_lines(joined, utc_day(turn), has_main=sources.main is not None)
-        for turn in turns
-        if wall_s < turn <= wall_s + warning_period_s
+    change_times = [
+        datetime.combine(day, time(), UTC).timestamp() for day in list_change_dates(merged)
+    ]
+    # The schedule must be rebuilt at each change, and when the warning period for it begins.
+    rebuild_times = [*change_times, *(change_s - warning_period_s for change_s in change_times)]
+    upcoming = {
+        change_s: select_active_lines(merged, utc_day(change_s), has_main=sources.main is not None)
+        for change_s in change_times
+        if wall_s < change_s <= wall_s + warning_period_s
     }
     return LicenseSchedule(
-        from_s=max((each for each in marks if each <= wall_s), default=LONG_AGO),
-        until_s=min((each for each in marks if each > wall_s), default=NEVER),
-        upcoming_pools={turn: build_pool_lines(each) for turn, each in chosen.items()},
-        key_change_warnings=tuple(_list_new_keys(served, chosen)),
+        from_s=max((time_s for time_s in rebuild_times if time_s <= wall_s), default=LONG_AGO),
+        until_s=min((time_s for time_s in rebuild_times if time_s > wall_s), default=NEVER),
+        upcoming_pools={change_s: build_pool_lines(lines) for change_s, lines in upcoming.items()},
+        key_change_warnings=tuple(_warn_about_key_changes(active, upcoming)),
     )
 
 
-def _list_new_keys(served: LicenseFile, chosen: Mapping[float, LicenseFile]) -> Iterator[str]:
-    known = set(find_signers(served))
-    features = {feature for feature, _ in known}
-    for turn, each in chosen.items():
-        new = set(find_signers(each)) - known
-        known |= new
-        if names := sorted({feature for feature, _ in new} & features):
+def _warn_about_key_changes(
+    active: LicenseFile, upcoming: Mapping[float, LicenseFile]
+) -> Iterator[str]:
+    """Warn if an upcoming license signs a feature with a key that applications may not trust."""
+    known_signers = set(find_signers(active))  # (feature, public key) pairs
+    active_features = {feature for feature, _ in known_signers}
+    for change_s, license_file in upcoming.items():
+        new_signers = set(find_signers(license_file)) - known_signers
+        known_signers |= new_signers
+        if affected := sorted({feature for feature, _ in new_signers} & active_features):
             yield (
-                f"From {format_utc(turn)[:10]}, {abbreviate_names(names)} is signed with another key. Update"
-                " the applications that check it before, or ask the publisher for the present key."
+                f"Starting on {format_utc(change_s)[:10]}, {abbreviate_names(affected)} will be"
+                " signed with a different key. Before then, update the applications that verify"
+                " signatures, or ask the publisher for a license signed with the current key."
             )

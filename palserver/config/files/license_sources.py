@@ -1,4 +1,4 @@
-"""Read the license files that the flags name, and the options file that belongs to them."""
+"""Read the configured license files and their options file."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ MAX_ERRORS_SHOWN = 10
 
 
 class ServerLineMismatchError(LicenseFileError):
-    """Raised when a server's license files have different SERVER lines, and cannot be joined.
+    """The license files cannot be merged because their SERVER lines differ.
 
-    The error's ``advice`` tells the administrator which files to remove. ``kept`` has the SERVER
-    lines of the files that would remain.
+    ``advice`` names the files to remove, and ``remaining_servers`` has the SERVER lines of the
+    rest.
     """
 
     remaining_servers: Sequence[ServerLine] = ()
@@ -48,15 +48,13 @@ class ServerLineMismatchError(LicenseFileError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicenseSources:
-    """The license files and the options file with all their lines, whether valid today or not.
+    """The parsed license files and options file, including lines that are not active today.
 
     Attributes:
-        main: The file that the last ``--license`` names, if it is a complete license; otherwise
-            None. When the files disagree, the server uses this file's SERVER lines, and prefers its
-            valid FEATURE lines.
-        left_out: The files that ``--license`` names but that cannot be served, each with the cause.
-        passed_over: A warning for each file in a license folder that was not read because its name
-            ends in ``.txt``.
+        main: The file given by the last ``--license``, or None if that is not a complete license.
+            In a conflict, its SERVER lines and valid FEATURE lines take precedence.
+        skipped_files: The ``--license`` files that cannot be served, with the reasons.
+        ignored_files: A warning for each ``.txt`` file in a license directory that was not read.
     """
 
     licenses: Sequence[LicenseFile]
@@ -66,18 +64,17 @@ class LicenseSources:
     ignored_files: Sequence[FileDiagnostic] = ()
 
     def validate(self, wall_s: float) -> ValidationResult:
-        """Return the lines that these files serve at ``wall_s``, and their errors and warnings."""
-        judgment = validate_files(
+        """Return the license lines that are active at ``wall_s``, with any errors and warnings."""
+        validation = validate_files(
             self.licenses, self.options, today=utc_day(wall_s), main=self.main
         )
-        return replace(judgment, findings=(*judgment.findings, *self.ignored_files))
+        return replace(validation, findings=(*validation.findings, *self.ignored_files))
 
     def select_legacy_lines(self, wall_s: float) -> LicenseFile:
-        """Return the lines of these files that release 0.3.0 would serve at ``wall_s``.
+        """Return the license lines that release 0.3.0 would serve at ``wall_s``.
 
-        The servers of a triad compare hashes of their license lines, to notice if their licenses
-        differ. Every release hashes the lines as 0.3.0 chose them, so that an old and a new server
-        with the same files agree during an upgrade.
+        Peers compare hashes of their license lines to detect a mismatch. Every release hashes this
+        selection, so that servers with identical files agree during a rolling upgrade.
         """
         return select_lines_by_legacy_rules(
             self.merged_license, utc_day(wall_s), has_main=self.main is not None
@@ -85,66 +82,65 @@ class LicenseSources:
 
     @property
     def merged_license(self) -> LicenseFile:
-        """All lines of the license files as one license, even lines that are not served now."""
+        """All license files merged into one, including inactive lines."""
         return join_licenses(self.licenses, self.main)
 
 
 def utc_day(wall_s: float) -> date:
-    """Return the date in UTC of a time. Licenses start and end by that date."""
+    """Return the UTC date of a timestamp. Licenses start and expire by that date."""
     return datetime.fromtimestamp(wall_s, UTC).date()
 
 
 def read_license_sources(
     settings: Settings, wall_s: float, only: Sequence[Path] = ()
 ) -> tuple[LicenseSources, ValidationResult]:
-    """Read the license files and the options file. Blocks. Raises ConfigError.
+    """Read the license and options files, and validate them as of ``wall_s``.
 
-    Returns the files' content, and a `ValidationResult` with the license lines to serve at
-    ``wall_s``. If ``only`` has paths, these license files are read in place of those in the
-    settings.
-
-    With several ``--license`` flags, a faulty earlier file is skipped if the last flag alone names
-    a license for this machine. The skipped file is listed in `LicenseSources.left_out`.
+    ``only`` overrides the configured license paths. Blocks. Raises ConfigError.
     """
     paths = settings.licenses
-    read = partial(_read, settings=settings, wall_s=wall_s)
+    read = partial(_read_and_validate, settings=settings, wall_s=wall_s)
     try:
         return read(paths, only=only)
     except ConfigError:
-        # Release 0.2.0 read only the last --license. A server that started with that release must
-        # still start, even if an earlier --license names a faulty file.
-        if only or len(paths) == 1 or not _last_serves_alone(settings, wall_s):
+        # Release 0.2.0 read only the last --license. For backward compatibility, invalid earlier
+        # files must not prevent startup if the last one works on its own.
+        if only or len(paths) == 1 or not _is_last_license_sufficient(settings, wall_s):
             raise
-    kept = {path for path in paths if path == paths[-1] or _has_licenses(path)}
-    sources, judgment = read([each for each in paths if each in kept])
-    left_out = {}
-    for path in [each for each in dict.fromkeys(paths) if each not in kept]:
+    # Start with the last path and all directories, then add files one by one, skipping bad ones.
+    accepted = {path for path in paths if path == paths[-1] or _is_license_directory(path)}
+    sources, validation = read([path for path in paths if path in accepted])
+    skipped = {}
+    for candidate in [path for path in dict.fromkeys(paths) if path not in accepted]:
         try:
-            sources, judgment = read([each for each in paths if each in kept or each == path])
-            kept.add(path)
+            sources, validation = read(
+                [path for path in paths if path in accepted or path == candidate]
+            )
+            accepted.add(candidate)
         except ConfigError as error:
-            left_out[str(path)] = _explain(error)
-    return replace(sources, skipped_files=left_out), judgment
+            skipped[str(candidate)] = _summarize_error(error)
+    return replace(sources, skipped_files=skipped), validation
 
 
 def read_unvalidated_license(paths: Sequence[Path]) -> LicenseFile:
-    """Return the license files as one, for a caller that needs only the SERVER lines. Blocks.
+    """Merge the license files without validation, for callers that need only the SERVER lines.
 
-    Errors in the lines are not reported.
+    If an earlier path is unreadable, the last is used alone if it is a complete license. Blocks.
     """
-    last = read_licenses(paths[-1:])
+    fallback = read_licenses(paths[-1:])
     try:
         licenses = read_licenses(paths)
     except ConfigError:
-        if find_main_license(paths, last) is None:
+        if find_main_license(paths, fallback) is None:
             raise
-        licenses = last
+        licenses = fallback
     return join_licenses(licenses, find_main_license(paths, licenses))
 
 
-def _read(
+def _read_and_validate(
     paths: Sequence[Path], settings: Settings, wall_s: float, only: Sequence[Path] = ()
 ) -> tuple[LicenseSources, ValidationResult]:
+    """Read the licenses in ``paths`` (or ``only``) and the options file, raising on any error."""
     licenses = read_licenses(only or paths)
     options_path = settings.options or find_options_file(licenses)
     sources = LicenseSources(
@@ -153,21 +149,22 @@ def _read(
         main=find_main_license(paths, licenses),
         ignored_files=find_ignored_licenses(paths, licenses),
     )
-    judgment = sources.validate(wall_s)
-    if judgment.errors and judgment.license.parts and sources.main is None:
-        # Of two files for different servers, the error must name the one that has to go.
-        kept = choose_license_to_keep(
+    validation = sources.validate(wall_s)
+    if validation.errors and validation.license.parts and sources.main is None:
+        # Several files were merged, and none takes precedence. Validate again against the one
+        # worth keeping, so that any conflict is blamed on the file that should be removed.
+        preferred = choose_license_to_keep(
             licenses, utc_day(wall_s), read_license_paths(settings.state_dir)
         )
-        _refuse_errors(replace(sources, main=kept).validate(wall_s))
-    _refuse_errors(judgment)
-    return sources, judgment
+        _raise_for_errors(replace(sources, main=preferred).validate(wall_s))
+    _raise_for_errors(validation)
+    return sources, validation
 
 
-def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
-    """Whether this machine could start with only the files of the last ``--license`` flag."""
+def _is_last_license_sufficient(settings: Settings, wall_s: float) -> bool:
+    """Return whether this server could start with the last ``--license`` alone."""
     try:
-        main = _read(settings.licenses[-1:], settings, wall_s)[0].main
+        main = _read_and_validate(settings.licenses[-1:], settings, wall_s)[0].main
         if main is None or check_license_file(main, get_local_hostids(main)):
             return False
         return main.is_triad or bool(resolve_listen_addresses(main.servers[0], settings.listen))
@@ -175,20 +172,20 @@ def _last_serves_alone(settings: Settings, wall_s: float) -> bool:
         return False
 
 
-def _has_licenses(folder: Path) -> bool:
+def _is_license_directory(path: Path) -> bool:
     try:
-        return folder.is_dir() and bool(read_licenses([folder]))
+        return path.is_dir() and bool(read_licenses([path]))
     except (ConfigError, OSError):
         return False
 
 
-def _explain(error: ConfigError) -> str:
+def _summarize_error(error: ConfigError) -> str:
     return " ".join([error.message.partition("\n")[0], error.advice]).strip()
 
 
-def _refuse_errors(judgment: ValidationResult) -> None:
+def _raise_for_errors(validation: ValidationResult) -> None:
     """Raise LicenseFileError that lists the first few errors of the files, if there are any."""
-    errors = judgment.errors
+    errors = validation.errors
     if not errors:
         return
     first = errors[0]
@@ -202,7 +199,7 @@ def _refuse_errors(judgment: ValidationResult) -> None:
             f"Take {abbreviate_names(others)} away, unless those are the servers that you want."
         )
         error = ServerLineMismatchError(what, path=first.path, advice=advice)
-        error.remaining_servers = judgment.license.servers
+        error.remaining_servers = validation.license.servers
         raise error
     advice = "Correct the file; `palclient license lint` checks it."
     raise LicenseFileError(what, path=first.path, advice=advice)

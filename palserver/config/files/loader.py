@@ -1,6 +1,6 @@
-"""Read and check all files of a server, at its start and for ``reread``.
+"""Load and validate all of a server's files, at startup and on ``reread``.
 
-An error in one file fails the whole call, so a server never runs with half of a change.
+An error in one file fails the whole call, so a change is never partially applied.
 """
 
 from __future__ import annotations
@@ -77,53 +77,52 @@ from palserver.model.roles import Role
 from palserver.model.timing import NEVER
 from palserver.wire.guard import ResponseSigner
 
-_REMEDIES = {
+_ADVICE_BY_CODE = {
     license_check.WRONG_HOST: "Start the server on the licensed machine, or send the output of"
     " `palclient license hostid` to the publisher for a new license.",
     license_check.BAD_SIGNATURE: RESTORE_ADVICE,
 }
-_ASK_WITH_REQUEST = (
-    "Start the server on the licensed machine. Or run `palserver init DIR` on this one, and send"
-    " the request.json that it writes to the publisher for a new license."
+_LICENSE_REQUEST_ADVICE = (
+    "Start the server on the licensed machine. To license this machine instead, run"
+    " `palserver init DIR` and send the resulting request.json to the publisher."
 )
-_NOBODY = "The options file admits nobody. Correct it, and run `palserver reread`."
-_NO_TLS = "--allow-plain is set, but TLS is off. Add --tls-cert."
-_NO_RULES = (
-    "Correct that, and run `palserver reread`. If no rules are wanted, write only a comment into"
-    " the options file."
+_ALL_DENIED_WARNING = (
+    "The options file denies access to all users. Correct it and run `palserver reread`."
+)
+_NO_TLS_WARNING = "--allow-plain is set, but TLS is off. Add --tls-cert."
+_NO_RULES_ADVICE = (
+    "Fix the problem and run `palserver reread`. To run without rules, use an options file that"
+    " contains only a comment."
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadedFiles:
-    """All that a server has read from its files, checked and ready to serve.
+    """The validated contents of a server's license, options, key and certificate files.
 
     Attributes:
-        settings: The settings by which the files were read.
-        license: All license files as one, with only the lines that count on the day of reading.
-        license_of_0_3: The license lines that release 0.3.0 would serve. The servers of a triad
-            compare hashes of these, so that old and new servers agree during an upgrade.
-        sources: The license files and the options file, each as it was read.
-        coming_lines: The coming days on which the served lines change, as when a renewal starts.
-        closed: The features that the options file lets nobody use, each with the cause.
-        one_family: For IPv4 and for IPv6, the line numbers of the options file's rules that name
-            only addresses of that kind.
-        server: This server's SERVER line. ``role`` says whether it is the first, second or third.
-        lines: The served lines of each feature.
-        key_path: The file with the private key with which the server signs its answers.
-        certificates: A summary of the certificate for clients under ``TLS``, and of the certificate
-            for etcd under ``etcd``.
-        etcd_member: The hosts and the election timeout that this server's own etcd member takes
-            from the license. When a reread finds them changed, the server needs a restart.
-        etcd_keys: The public keys of the SERVER lines, if the certificates for etcd are derived
-            from them; otherwise empty.
-        access_keys: The digest of each access key; none if the server serves everybody.
-        remarks: Messages about lines in the files that have no effect, or may be a mistake.
-        alerts: Warnings that the status shows for as long as these files are in force.
-        paths: Files that no setting names, but that were read or looked for, such as
-            ``VENDOR.opt``.
-        refusal: Normally None. When a file that was added to a license folder has an error, the
-            server goes on with its earlier files, and this is that error.
+        settings: The settings used to load the files.
+        license: The merged license files, with only the currently active lines.
+        legacy_license: The lines that release 0.3.0 would serve. Peers compare hashes of these, so
+            that different releases agree during an upgrade.
+        sources: The individual license files and the options file.
+        schedule: Upcoming changes to the active lines, such as the start of a renewal.
+        locked_out_features: The features that the options file denies to everyone, with reasons.
+        single_ip_version_rules: The line numbers of rules that cover only IPv4, or only IPv6.
+        server: This server's SERVER line. ``role`` gives its position.
+        lines: The served license lines of each feature.
+        features: The seat count of each feature.
+        key_path: The private key file used to sign responses.
+        certificates: Keyed by purpose: ``TLS`` (presented to clients) or ``etcd``.
+        etcd_member: The hosts and election timeout that managed etcd takes from the license.
+            Changing them requires a restart.
+        etcd_keys: The SERVER lines' public keys, if the etcd certificates are derived from them.
+        access_keys: The hash of each access key; empty if no key is required.
+        lint_messages: Messages about lines that have no effect or may be mistakes.
+        alerts: Warnings shown in the status while these files are active.
+        implicit_paths: Files that no setting names but that were looked up, such as ``VENDOR.opt``.
+        load_error: The error in a newly added license file, if the server fell back to the last
+            known good files.
     """
 
     settings: Settings
@@ -167,39 +166,41 @@ class LoadedFiles:
 
     @property
     def certificate_until_s(self) -> float:
-        """When the TLS certificate expires, in seconds since 1970; infinite without TLS."""
+        """When the TLS certificate expires, in Unix time; infinite without TLS."""
         return self.certificates["TLS"].until_s if self.tls else NEVER
 
     @property
     def has_certificate_name_mismatch(self) -> bool:
-        """Whether the TLS certificate is for none of this server's names."""
-        return any(each.kind == "certificate" for each in self.alerts)
+        """Whether the TLS certificate matches none of this server's names."""
+        return any(alert.kind == "certificate" for alert in self.alerts)
 
     def alerts_at(self, wall_s: float) -> Iterator[Alert]:
-        """Yield all warnings about these files, including licenses and certificates that end."""
-        notice_s = self.settings.warning_period_s
+        """Yield all configuration alerts at ``wall_s``, including those for upcoming expiries."""
+        period_s = self.settings.warning_period_s
         yield from self.alerts
-        for use, each in self.certificates.items():
-            yield from certificate_alerts(each.until_s, wall_s, use, warn_before_s=notice_s)
-        unread = [Path(str(each.path)).name for each in self.sources.ignored_files]
+        for purpose, cert in self.certificates.items():
+            yield from certificate_alerts(cert.until_s, wall_s, purpose, warn_before_s=period_s)
+        ignored = [Path(str(file.path)).name for file in self.sources.ignored_files]
         yield from license_alerts(
             self.lines,
             wall_s,
             self.schedule.upcoming_pools,
-            warn_before_s=notice_s,
-            ignored_files=unread,
+            warn_before_s=period_s,
+            ignored_files=ignored,
         )
         yield from (Alert(kind="key", text=text) for text in self.schedule.key_change_warnings)
         if self.locked_out_features:
-            valid = [f for f, pool in self.lines.items() if has_valid_line({f: pool}, wall_s)]
-            if valid and all(feature in self.locked_out_features for feature in valid):
-                yield Alert(kind="options", text=_NOBODY)
+            licensed = [
+                name for name, pool in self.lines.items() if has_valid_line({name: pool}, wall_s)
+            ]
+            if licensed and all(feature in self.locked_out_features for feature in licensed):
+                yield Alert(kind="options", text=_ALL_DENIED_WARNING)
 
     def has_same_license_lines(self, other: LoadedFiles) -> bool:
-        """Whether these files and ``other`` give the same license lines to serve.
+        """Return whether switching to ``other`` would leave the license unchanged.
 
-        This compares the served lines, the license text that is sent to clients, and the lines from
-        which the servers of a triad compute their license hash.
+        This compares the active lines, the legacy selection that peers hash to detect a mismatch,
+        and the license text that is sent to clients.
         """
         return self is other or (
             self.license.text == other.license.text
@@ -209,79 +210,77 @@ class LoadedFiles:
         )
 
     def as_of(self, wall_s: float) -> LoadedFiles:
-        """Return these files with the license lines that are served at the time ``wall_s``.
+        """Return this configuration with the license lines that are active at ``wall_s``. No I/O.
 
-        For example, a renewal may have started since the files were read. No file is read again.
+        This lets a renewal take effect on its start date without reloading the files.
         """
         if self.schedule.from_s <= wall_s < self.schedule.until_s:
             return self
-        judgment = self.sources.validate(wall_s)
-        keys = _check_keys(judgment.license, self.server, self.key_path)
-        client_text = format_client_license(judgment.license, utc_day(wall_s))
-        others = (each for each in self.alerts if each.kind != "key")
+        validation = self.sources.validate(wall_s)
+        signing_warnings = _check_signing(validation.license, self.server, self.key_path)
+        client_text = format_client_license(validation.license, utc_day(wall_s))
+        other_alerts = (alert for alert in self.alerts if alert.kind != "key")
         return replace(
             self,
-            **_choose(self.sources, judgment, wall_s, self.settings.warning_period_s),
+            **_build_date_dependent_fields(
+                self.sources, validation, wall_s, self.settings.warning_period_s
+            ),
             signer=self.signer and replace(self.signer, license_text=client_text),
-            alerts=(*(Alert(kind="key", text=text) for text in keys), *others),
+            alerts=(*(Alert(kind="key", text=text) for text in signing_warnings), *other_alerts),
         )
 
 
-def _choose(
-    sources: LicenseSources, judgment: ValidationResult, wall_s: float, notice_s: float
+def _build_date_dependent_fields(
+    sources: LicenseSources, validation: ValidationResult, wall_s: float, warning_period_s: float
 ) -> dict[str, Any]:
-    """Return the fields of `LoadedFiles` that depend on the date, such as the served license lines."""
-    lines = build_pool_lines(judgment.license)
+    """Compute the `LoadedFiles` fields that must be refreshed when a license starts or expires."""
+    lines = build_pool_lines(validation.license)
     return {
-        "license": judgment.license,
+        "license": validation.license,
         "legacy_license": sources.select_legacy_lines(wall_s),
-        "schedule": build_license_schedule(sources, judgment.license, wall_s, notice_s),
+        "schedule": build_license_schedule(sources, validation.license, wall_s, warning_period_s),
         "lines": lines,
-        "features": {name: count_seats(all_spans(each)) for name, each in lines.items()},
+        "features": {name: count_seats(all_spans(pool)) for name, pool in lines.items()},
         "locked_out_features": find_locked_out_features(sources.options, lines),
         "single_ip_version_rules": find_single_family_rules(sources.options, lines),
-        "lint_messages": tuple(_list_remarks(judgment)),
+        "lint_messages": tuple(_list_lint_messages(validation)),
     }
 
 
 def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedFiles:
-    """Read and check a server's license, options, key and certificate files. Blocks.
+    """Load and validate the server's license, options, key and certificate files. Blocks.
 
-    For a reread, ``running`` is the SERVER line that the server uses now. The server then keeps the
-    line with the same host and port.
+    When reloading, pass the current SERVER line as ``running`` to keep the same host and port.
 
-    Raises ConfigError if a file cannot be used, with one exception. If the faulty file was newly
-    added to a license folder, the files that were last served are returned, with the error in
-    `LoadedFiles.refusal`.
+    Raises ConfigError if a file is unusable. However, if that file was newly added to a license
+    directory, the last known good files are returned instead, with the error in ``load_error``.
     """
     try:
         with reword_errors(settings):
-            return _read_files(settings, running)
+            return _load_files(settings, running)
     except ConfigError as error:
         with suppress(ConfigError):
-            # A broken file that somebody adds to a license folder must not prevent a start.
-            if served := find_last_good_licenses(settings):
-                files = _read_files(settings, running, served)
+            # An invalid file dropped into a license directory must not prevent startup.
+            if last_good := find_last_good_licenses(settings):
+                files = _load_files(settings, running, last_good)
                 if isinstance(error, ServerLineMismatchError):
-                    error.advice += f" Then {_name_next_step(files, error.remaining_servers)}."
+                    error.advice += (
+                        f" Then {_advise_reread_or_restart(files, error.remaining_servers)}."
+                    )
                 return replace(files, load_error=error)
         raise
 
 
-def _name_next_step(files: LoadedFiles, servers: Sequence[ServerLine]) -> str:
-    """Return advice on how to switch to a new license: by a reread, or by a restart.
-
-    ``files`` are the files that the server runs with, and ``servers`` are the SERVER lines of the
-    new license.
-    """
-    has_same_place = get_endpoint(files.server) in map(get_endpoint, servers)
-    if has_same_place and len(servers) == len(files.license.servers):
+def _advise_reread_or_restart(files: LoadedFiles, new_servers: Sequence[ServerLine]) -> str:
+    """Return how to apply a new license. A changed address or server count requires a restart."""
+    has_same_endpoint = get_endpoint(files.server) in map(get_endpoint, new_servers)
+    if has_same_endpoint and len(new_servers) == len(files.license.servers):
         return "run `palserver reread`"
-    return "see what `palserver check` says, and restart the server"
+    return "run `palserver check` and restart the server"
 
 
 def load_error_alerts(files: LoadedFiles, settings: Settings) -> list[Alert]:
-    """Return a warning if new files in the license folder have an error, and were left out."""
+    """Return an alert if new files in the license directory were skipped because of an error."""
     if files.load_error is None:
         return []
     name = Path(getattr(files.load_error, "path", None) or "").name or "that file"
@@ -289,59 +288,60 @@ def load_error_alerts(files: LoadedFiles, settings: Settings) -> list[Alert]:
     if isinstance(files.load_error, ServerLineMismatchError):
         advice = files.load_error.advice
     cause = format_public_error(files.load_error, settings)
-    text = f"New files in the license folder are not served. {cause} {advice}"
+    text = f"New files in the license directory were not loaded. {cause} {advice}"
     return [Alert(kind="files", text=text)]
 
 
 def format_public_error(error: PalError, settings: Settings) -> str:
-    """Return the first line of an error's message, with paths cut to file names for clients."""
+    """Return an error's first line, with directories removed so that clients may see it."""
     return strip_directories(
         error.message.partition("\n")[0], settings, getattr(error, "path", None)
     )
 
 
-def _read_files(
+def _load_files(
     settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()
 ) -> LoadedFiles:
+    """Load and validate all files, with no fallback. ``only`` overrides the license paths."""
     wall_s = clock.wall_s()
-    # The access keys are read first. If one was pasted into another file too, the messages about
-    # that file then hide it.
-    access_keys, stray_lines = read_access_keys(settings.access_keys)
-    sources, judgment = read_license_sources(settings, wall_s, only)
+    # Read the access keys first, so that one pasted into another file is redacted from messages.
+    access_keys, access_key_warnings = read_access_keys(settings.access_keys)
+    sources, validation = read_license_sources(settings, wall_s, only)
     licenses = sources.licenses
     options = sources.options
-    read = judgment.license
-    if not read.servers or not read.features:
+    license_file = validation.license
+    if not license_file.servers or not license_file.features:
         raise LicenseFileError(
-            f"{read.path} has no {'FEATURE' if read.servers else 'SERVER'} line.",
-            advice="Use the complete license file for the server, as the publisher sent it.",
+            f"{license_file.path} has no {'FEATURE' if license_file.servers else 'SERVER'} line.",
+            advice="Use the complete server license file provided by the publisher.",
         )
-    hostids = get_local_hostids(read)
-    if refused := license_check.check_license_file(read, hostids):
-        raise LicenseFileError(str(refused), advice=_advise(refused, read))
-    settings = resolve_etcd_mode(settings, read)
-    role, server = find_local_server_line(read, hostids, settings.node, running)
-    tls, certificates = _read_certificate(settings.tls_cert, settings.tls_key)
-    named, usual = list_options_files(licenses)
-    key_path = settings.server_key or _find_key(licenses, server)
+    hostids = get_local_hostids(license_file)
+    if rejection := license_check.check_license_file(license_file, hostids):
+        raise LicenseFileError(
+            str(rejection), advice=_get_rejection_advice(rejection, license_file)
+        )
+    settings = resolve_etcd_mode(settings, license_file)
+    role, server = find_local_server_line(license_file, hostids, settings.node, running)
+    tls, certificates = _load_tls_context(settings.tls_cert, settings.tls_key)
+    explicit_options, default_options = list_options_files(licenses)
+    key_path = settings.server_key or _find_server_key(licenses, server)
     alerts = {
-        "key": _check_keys(read, server, key_path),
+        "key": _check_signing(license_file, server, key_path),
         "options": _check_options(licenses, options),
         "flags": _check_flags(settings, sources),
-        "certificate": _check_names(certificates.get("TLS"), server, settings),
-        "plain": [_NO_TLS] if settings.allow_plain and not tls else [],
+        "certificate": _check_certificate_names(certificates.get("TLS"), server, settings),
+        "plain": [_NO_TLS_WARNING] if settings.allow_plain and not tls else [],
     }
-    chosen = _choose(sources, judgment, wall_s, settings.warning_period_s)
-    # These warnings point to weak keys. So they are no alerts, which clients without a key can
-    # read.
-    chosen["lint_messages"] += tuple(stray_lines)
+    fields = _build_date_dependent_fields(sources, validation, wall_s, settings.warning_period_s)
+    # These reveal weak keys, so they must not be alerts, which unauthenticated clients can read.
+    fields["lint_messages"] += tuple(access_key_warnings)
     return LoadedFiles(
-        **chosen,
+        **fields,
         settings=settings,
         sources=sources,
         role=role,
         server=server,
-        signer=_read_signer(key_path, read, server, wall_s),
+        signer=_load_signer(key_path, license_file, server, wall_s),
         key_path=key_path,
         tls=tls,
         certificates=certificates,
@@ -350,16 +350,24 @@ def _read_files(
             *(Alert(kind=kind, text=text) for kind in alerts for text in alerts[kind]),
             *lint_settings(settings),
         ),
-        implicit_paths=(*named, *usual, *map(os.path.dirname, (*usual, *sources.skipped_files))),
+        implicit_paths=(
+            *explicit_options,
+            *default_options,
+            *map(os.path.dirname, (*default_options, *sources.skipped_files)),
+        ),
     )
 
 
-def _advise(refused: license_check.LicenseRejection, read: LicenseFile) -> str:
-    """Return the remedy for a license that this machine may not serve."""
-    # With the host ID alone, the publisher could not write the KEY of the new SERVER line.
-    if refused.code == license_check.WRONG_HOST and any(each.key for each in read.servers):
-        return _ASK_WITH_REQUEST
-    return _REMEDIES.get(refused.code, "")
+def _get_rejection_advice(
+    rejection: license_check.LicenseRejection, license_file: LicenseFile
+) -> str:
+    """Return advice for a license that this machine is not allowed to serve."""
+    # The publisher needs the new server's public key as well as its host ID.
+    if rejection.code == license_check.WRONG_HOST and any(
+        server.key for server in license_file.servers
+    ):
+        return _LICENSE_REQUEST_ADVICE
+    return _ADVICE_BY_CODE.get(rejection.code, "")
 
 
 def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
@@ -380,13 +388,10 @@ def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
 
-def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:
-    """Return the path of this server's private key, if it is beside one of the license files.
-
-    That is a ``server.pem`` whose public key is the KEY of the SERVER line ``server``.
-    """
+def _find_server_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:
+    """Search next to the license files for the private key that matches the SERVER line's KEY."""
     for path in dict.fromkeys(
-        Path(each.path or "").with_name(SERVER_KEY_FILE) for each in licenses
+        Path(file.path or "").with_name(SERVER_KEY_FILE) for file in licenses
     ):
         with suppress(ConfigError, OSError):
             if server.key and path.is_file() and read_key(str(path)).public.hex() == server.key:
@@ -394,70 +399,80 @@ def _find_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | Non
     return None
 
 
-def _list_remarks(judgment: ValidationResult) -> Iterator[str]:
-    # Lost line ends are an alert, which the status and the console show too.
-    yield from (str(each) for each in judgment.findings if each.problem.message != LOST_LINE_ENDS)
+def _list_lint_messages(validation: ValidationResult) -> Iterator[str]:
+    """Yield the validation warnings, and explain each license line that cannot be served."""
+    # Missing line breaks are reported as an alert instead, for the status and console.
+    yield from (
+        str(finding) for finding in validation.findings if finding.problem.message != LOST_LINE_ENDS
+    )
     unserved = [
         Diagnostic(line=line, column=1, severity="warning", message=reason, advice="")
-        for line, reason in find_unserved_lines(judgment.license)
+        for line, reason in find_unserved_lines(validation.license)
     ]
-    for each in locate_problems(judgment.license, unserved):
-        yield f"{each.path}, line {each.problem.line} is not served: {each.text}."
+    for finding in locate_problems(validation.license, unserved):
+        yield f"{finding.path}, line {finding.problem.line} is not served: {finding.text}."
 
 
-def _check_keys(read: LicenseFile, server: ServerLine, key_path: Path | None) -> Iterator[str]:
-    """Yield a warning for each reason why programs that check signatures would get no seat.
+def _check_signing(
+    license_file: LicenseFile, server: ServerLine, key_path: Path | None
+) -> Iterator[str]:
+    """Warn about signing problems that break checkouts in applications that verify signatures.
 
-    ``read`` is the license, and ``key_path`` is the file with the server's private key. Nothing is
-    yielded if the SERVER line has no KEY, since such a license is not meant for these programs.
+    A license whose SERVER line has no KEY is not intended for such applications, and is skipped.
     """
     if not server.key:
         return
-    effect = "so applications that check signatures get no seat."
+    effect = "Applications that verify signatures cannot check out seats."
     if key_path is None:
         yield (
-            f"The SERVER line has a KEY, but answers are not signed, {effect} Add --server-key, or"
-            f" put the {SERVER_KEY_FILE} of that key beside the license, where the server can read it."
+            f"The SERVER line has a KEY, but responses are not signed. {effect} Add --server-key,"
+            f" or put the matching {SERVER_KEY_FILE} next to the license file and make it readable"
+            " by the server."
         )
     signers = defaultdict[str, set[str]](set)
-    for feature, key in find_signers(read):
+    for feature, key in find_signers(license_file):
         signers[feature].add(key)
     if unsigned := [feature for feature, keys in signers.items() if "" in keys]:
-        yield f"The license of {abbreviate_names(unsigned)} is not signed, {effect} {RESTORE_ADVICE}"
+        yield (
+            f"The license for {abbreviate_names(unsigned)} is not signed. {effect} {RESTORE_ADVICE}"
+        )
     elif mixed := [feature for feature, keys in signers.items() if len(keys) > 1]:
         yield (
-            f"The lines of {abbreviate_names(mixed)} are signed with different keys, so only applications"
-            " that have all of them get a seat. Ask the publisher for lines with one key."
+            f"The license lines for {abbreviate_names(mixed)} are signed with different keys, so"
+            " applications must trust all of those keys to check out a seat. Ask the publisher to"
+            " sign all lines with the same key."
         )
 
 
-def _check_names(
-    tls: CertificateSummary | None, server: ServerLine, settings: Settings
+def _check_certificate_names(
+    certificate: CertificateSummary | None, server: ServerLine, settings: Settings
 ) -> Iterator[str]:
-    """Yield a warning if the TLS certificate is for none of this server's names.
+    """Warn if the TLS certificate matches none of this server's names.
 
-    That happens when the certificate was copied from another server. Without the warning, the
-    mistake on a standby could go unnoticed until a failover sends the clients there.
+    This happens when it was copied from another server. On a standby, the mistake would otherwise
+    go unnoticed until a failover.
     """
     host = get_server_host(server)
-    if tls and not any(map(tls.matches_host, (host, *settings.alias))):
+    if certificate and not any(map(certificate.matches_host, (host, *settings.alias))):
         yield (
-            f"The TLS certificate is for {abbreviate_names(tls.names) or 'no name'}, not for {host} or an"
-            " alias, so clients that use this server's name cannot connect. Install its own"
-            " certificate, and run `palserver reread`. If clients use a name of this certificate,"
-            " add --alias NAME."
+            f"The TLS certificate covers {abbreviate_names(certificate.names) or 'no host name'}"
+            f" instead of {host} or an alias, so clients that use this server's name cannot"
+            " connect. Install the correct certificate and run `palserver reread`. If clients"
+            " connect using a name in the current certificate, add --alias NAME."
         )
 
 
 def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None) -> Iterator[str]:
     if options is None:
-        yield from (f"{cause} {_NO_RULES}" for cause in explain_ignored_options(licenses, None))
+        yield from (
+            f"{cause} {_NO_RULES_ADVICE}" for cause in explain_ignored_options(licenses, None)
+        )
         return
     for cause in explain_ignored_options(licenses, options.path):
         yield f"{cause} Move any rules into the options file, and run `palserver reread`."
     if not options.text.strip():
         name = Path(options.path or "").name
-        yield f"No access rules are in effect: {name} is empty. {_NO_RULES}"
+        yield f"No access rules are in effect: {name} is empty. {_NO_RULES_ADVICE}"
     elif joined := [str(each.line) for each in options.problems if each.message == LOST_LINE_ENDS]:
         yield (
             f"{Path(options.path or '').name} has lost line ends, so the options inside line"
@@ -467,37 +482,40 @@ def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None)
 
 
 def _check_flags(settings: Settings, sources: LicenseSources) -> Iterator[str]:
+    """Warn about files that were given as flags but are not used."""
     for name, cause in sources.skipped_files.items():
         yield (
             f"{Path(name).name} is not served. {strip_directories(cause, settings)} Then run"
-            " `palserver reread`; or leave out its --license."
+            " `palserver reread`. Alternatively, remove the file from --license."
         )
     for flag, path in settings.overridden:
         yield explain_overridden(flag, path.name)
 
 
-def _read_signer(
-    path: Path | None, read: LicenseFile, server: ServerLine, wall_s: float
+def _load_signer(
+    path: Path | None, license_file: LicenseFile, server: ServerLine, wall_s: float
 ) -> ResponseSigner | None:
+    """Load the private key for signing responses, and check that it matches the license."""
     if path is None:
         return None
     key = read_key(str(path))
     if key.public.hex() != server.key:
         raise ConfigError(
-            f"{path}: line {server.line} of {read.path} does not have KEY={key.public.hex()}.",
-            advice="Use the key that the license is for, or send this public key to the publisher.",
+            f"{path}: line {server.line} of {license_file.path} does not have KEY={key.public.hex()}.",
+            advice="Use the key that matches the license, or send this public key to the publisher.",
         )
     return ResponseSigner(
-        key=key.private, license_text=format_client_license(read, utc_day(wall_s))
+        key=key.private, license_text=format_client_license(license_file, utc_day(wall_s))
     )
 
 
-def _read_certificate(
-    path: Path | None, key: Path | None
+def _load_tls_context(
+    cert_path: Path | None, key_path: Path | None
 ) -> tuple[ssl.SSLContext | None, dict[str, CertificateSummary]]:
-    if path is None:
-        if key is not None:
+    """Return the server's TLS context and certificate summary, if TLS is configured."""
+    if cert_path is None:
+        if key_path is not None:
             raise ConfigError("--tls-key needs a certificate.", advice="Add --tls-cert FILE.")
         return None, {}
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    return context, {"TLS": summarize_chain(load_certificate(context, path, key))}
+    return context, {"TLS": summarize_chain(load_certificate(context, cert_path, key_path))}

@@ -1,4 +1,4 @@
-"""``options.json``: remember the name of the options file, to warn if that file vanishes."""
+"""``options.json``: the name of the last options file, used to warn if that file disappears."""
 
 from __future__ import annotations
 
@@ -16,35 +16,31 @@ FORMAT_VERSION = 1
 
 
 class OptionsFileTracker:
-    """Remembers in the state folder which options file the server last used. Its methods block.
+    """Detects that the options file has disappeared, even across a restart. Methods block."""
 
-    With that name, the server can warn after a restart that its options file has vanished.
-    """
-
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / OPTIONS_TRACKER_FILE
-        self._name = ""
+    def __init__(self, state_dir: Path) -> None:
+        self._path = state_dir / OPTIONS_TRACKER_FILE
+        self._last_file_name = ""
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._name = str(read_json(self._path)["options"])
+            self._last_file_name = str(read_json(self._path)["options"])
 
     def record(self, files: LoadedFiles, *, force: bool = False) -> None:
-        """Store the name of the options file in force.
+        """Persist the name of the active options file, to detect later that it has disappeared.
 
-        When the options file has vanished or is empty, the stored name is kept, so that the server
-        goes on warning of the loss. With ``forgets``, as after ``reread --force``, the name is
-        dropped.
+        If the file is missing or empty, the previous name is kept so that the warning continues.
+        ``force`` clears it, which dismisses the warning.
         """
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)
         name = Path(options.path or "").name if options and has_rules else ""
-        if name != self._name and (force or files.has_options):
-            self._name = name
+        if name != self._last_file_name and (force or files.has_options):
+            self._last_file_name = name
             with suppress(OSError):
                 write_json(self._path, {"version": FORMAT_VERSION, "options": name})
 
     def alerts(self, files: LoadedFiles) -> Iterator[Alert]:
         """Yield a warning if the server had an options file with rules, and ``files`` have none."""
-        if not self._name or files.has_options:
+        if not self._last_file_name or files.has_options:
             return
         cause, remedy = "has vanished or is empty", "Restore it"
         # After a license with another vendor name, the file is still there under its old name.
@@ -53,10 +49,13 @@ class OptionsFileTracker:
         )
         for path in usual:
             with suppress(OSError):
-                if path.name != self._name and (path.parent / self._name).is_file():
+                if (
+                    path.name != self._last_file_name
+                    and (path.parent / self._last_file_name).is_file()
+                ):
                     cause, remedy = "is no longer read", f"Rename it to {path.name}"
         text = (
-            f"The options file {self._name} {cause}, which ends its rules. {remedy}, and run"
+            f"The options file {self._last_file_name} {cause}, which ends its rules. {remedy}, and run"
             " `palserver reread`. If no rules are wanted, add --force."
         )
         yield Alert(kind="options", text=text)

@@ -1,4 +1,4 @@
-"""Load a certificate with its private key for TLS, in any form that `read_pem` reads."""
+"""Load TLS certificates and private keys, in any format that `read_pem` supports."""
 
 from __future__ import annotations
 
@@ -27,8 +27,13 @@ from palclient.licenses.file.signing import read_private_key
 from palclient.text.lexical import normalize_host
 from palclient.text.pem import explain_certificate_error, is_der, read_pem
 
-_FORMS = "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
-_SIDES = {"servers": ExtendedKeyUsageOID.SERVER_AUTH, "clients": ExtendedKeyUsageOID.CLIENT_AUTH}
+_FORMAT_ADVICE = (
+    "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
+)
+_KEY_USAGES = {
+    "servers": ExtendedKeyUsageOID.SERVER_AUTH,
+    "clients": ExtendedKeyUsageOID.CLIENT_AUTH,
+}
 
 SYSTEM_CA_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu
@@ -41,17 +46,12 @@ Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
 class CertificateSummary(NamedTuple):
-    """A summary of a certificate chain: when it is valid, and for which hosts and addresses.
-
-    Times are in seconds since 1970.
+    """A certificate chain's validity period (in Unix time), host names and issuer.
 
     Attributes:
-        sides: Which end of a TLS connection may use it: ``servers``, ``clients``, or both. This
-            comes from its X.509 extension "extended key usage".
-        issuer: The name of the authority that has signed it, and the id of that authority's public
-            key.
-        has_intermediate: Whether that authority is an intermediate one, and the chain includes its
-            certificate.
+        sides: Who may present it, by its extended key usage: ``servers``, ``clients`` or both.
+        issuer: The name and key identifier of the issuing CA.
+        has_intermediate: Whether the issuer is an intermediate CA that is included in the chain.
     """
 
     from_s: float
@@ -73,25 +73,24 @@ class CertificateSummary(NamedTuple):
 
 
 class ReloadableSSLContext(ssl.SSLContext):
-    """A client's TLS context whose certificate can be replaced while an event loop uses it.
+    """A client TLS context whose certificate can be replaced while an event loop uses it.
 
-    It passes each new connection on to the real context in its attribute ``current``. To replace
-    the certificate, assign a new context to that attribute.
+    New connections are delegated to ``current``. Assign a new context to replace the certificate.
     """
 
     current: ssl.SSLContext
 
     def wrap_bio(self, *arguments: Any, **keywords: Any) -> ssl.SSLObject:
-        """Begin a connection with the context in ``current``. asyncio calls this."""
+        """Delegate a new connection to ``current``. Called by asyncio."""
         return self.current.wrap_bio(*arguments, **keywords)
 
 
 def create_system_trust_context() -> ssl.SSLContext:
-    """Return a client's TLS context that trusts this machine's certificate authorities. Blocks."""
+    """Return a client TLS context that uses the system's trust store. Blocks."""
     if not is_frozen() or os.name == "nt":
         return ssl.create_default_context()
-    # The OpenSSL in the zip has its default paths from the machine that built it. Here such a path
-    # is missing, or may belong to anybody.
+    # A frozen executable bundles OpenSSL with the build machine's default CA paths. On this
+    # machine, those may be missing or owned by an untrusted user.
     context = ssl.create_default_context(capath=os.environ.get("SSL_CERT_DIR") or "/etc/ssl/certs")
     for file in filter(None, (os.environ.get("SSL_CERT_FILE"), *SYSTEM_CA_BUNDLES)):
         with suppress(OSError):
@@ -111,13 +110,13 @@ def summarize_chain(chain: Sequence[x509.Certificate]) -> CertificateSummary:
     # A certificate that has signed itself is its own authority.
     mark = own.signature if own.issuer == own.subject else key and key.key_identifier
     return CertificateSummary(
-        from_s=max(each.not_valid_before_utc.timestamp() for each in chain),
-        until_s=min(each.not_valid_after_utc.timestamp() for each in chain),
-        names=[name.lower() for name in names or [str(each.value) for each in common]],
-        digest=sha256(b"".join(each.public_bytes(Encoding.DER) for each in chain)).hexdigest(),
-        sides=[side for side, oid in _SIDES.items() if usage is None or oid in usage],
+        from_s=max(cert.not_valid_before_utc.timestamp() for cert in chain),
+        until_s=min(cert.not_valid_after_utc.timestamp() for cert in chain),
+        names=[name.lower() for name in names or [str(cert.value) for cert in common]],
+        digest=sha256(b"".join(cert.public_bytes(Encoding.DER) for cert in chain)).hexdigest(),
+        sides=[side for side, oid in _KEY_USAGES.items() if usage is None or oid in usage],
         issuer=f"{own.issuer.rfc4514_string()} {(mark or b'').hex()}",
-        has_intermediate=any(own.issuer == each.subject != each.issuer for each in chain[1:]),
+        has_intermediate=any(own.issuer == cert.subject != cert.issuer for cert in chain[1:]),
     )
 
 
@@ -128,26 +127,21 @@ def _find_extension(certificate: x509.Certificate, kind: type[Extension]) -> Ext
 
 
 def load_certificate(
-    context: ssl.SSLContext, path: Path, key: Path | None
+    context: ssl.SSLContext, path: Path, key_path: Path | None
 ) -> list[x509.Certificate]:
-    """Load the certificate chain in ``path`` and its private key into ``context``. Blocks.
+    """Load a certificate chain and its private key into ``context``, and return the chain. Blocks.
 
-    ``key`` is the file with the private key. If it is None, the key is read from ``path`` too.
-
-    Returns:
-        The certificates of the chain.
-
-    Raises:
-        ConfigError: A file cannot be used, or the key does not belong to the certificate.
+    Without ``key_path``, the key is also read from ``path``. Raises ConfigError if a file is
+    unusable or the key does not match the certificate.
     """
     chain = read_chain(path)
-    private = read_private_key(str(key or path), _FORMS)
+    private_key = read_private_key(str(key_path or path), _FORMAT_ADVICE)
     try:
-        load_chain_from_memory(context, chain, private, str(path))
+        load_chain_from_memory(context, chain, private_key, str(path))
     except ssl.SSLError as error:
         raise ConfigError(
-            f"TLS cannot use {path} and {key or 'the private key in it'}: {error}.",
-            advice="The key must be that of the first certificate in the file.",
+            f"Cannot use {path} and {key_path or 'its embedded private key'} for TLS: {error}.",
+            advice="The private key must match the first certificate in the file.",
         ) from error
     return chain
 
@@ -157,37 +151,37 @@ def load_chain_from_memory(
 ) -> None:
     """Load a certificate chain and its private key into a TLS ``context``. Blocks.
 
-    ``name`` is what an error message calls the certificate. Raises SSLError or ConfigError.
+    ``name`` identifies the certificate in error messages. Raises SSLError or ConfigError.
     """
-    # `ssl` loads only files, and only PEM. So the key is copied to a temporary file, encrypted with
+    # The ssl module can only load PEM files, so write the key to a temporary file, encrypted with
     # a password that never leaves this process.
     password = secrets.token_hex(32).encode()
-    locked = BestAvailableEncryption(password)
-    content = b"".join(each.public_bytes(Encoding.PEM) for each in chain)
-    content += key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, locked)
+    encryption = BestAvailableEncryption(password)
+    content = b"".join(cert.public_bytes(Encoding.PEM) for cert in chain)
+    content += key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
     try:
-        with tempfile.TemporaryDirectory() as folder:
-            (copy := Path(folder, "identity.pem")).write_bytes(content)
-            context.load_cert_chain(copy, password=password)
+        with tempfile.TemporaryDirectory() as directory:
+            (pem_file := Path(directory, "identity.pem")).write_bytes(content)
+            context.load_cert_chain(pem_file, password=password)
     except ssl.SSLError:
         raise
     except OSError as error:
         raise ConfigError(
-            f"To load {name}, a temporary file is needed: {explain(error)}.",
-            advice="Set TMPDIR to a folder that this account can write to.",
+            f"Cannot create the temporary file needed to load {name}: {explain(error)}.",
+            advice="Set TMPDIR to a directory that this account can write to.",
         ) from error
 
 
 def read_chain(path: Path) -> list[x509.Certificate]:
-    """Return the certificates of a file. Blocks. Raises ConfigError."""
+    """Parse the certificates in a PEM or DER file. Blocks. Raises ConfigError."""
     content = read_pem(str(path), "certificate")
     try:
         if is_der(content):
             return [x509.load_der_x509_certificate(content)]
         chain = x509.load_pem_x509_certificates(content)
         if len(chain) < content.count(b"BEGIN CERTIFICATE-"):
-            raise ValueError("a certificate has no end")  # noqa: TRY301
+            raise ValueError("a certificate is truncated")  # noqa: TRY301
     except (ValueError, x509.InvalidVersion) as error:
-        why = explain_certificate_error(content, error)
-        raise ConfigError(f"TLS cannot use {path}: {why}.", advice=_FORMS) from error
+        reason = explain_certificate_error(content, error)
+        raise ConfigError(f"Cannot use {path} for TLS: {reason}.", advice=_FORMAT_ADVICE) from error
     return chain

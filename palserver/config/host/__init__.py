@@ -1,1 +1,8 @@
-"""This machine's SERVER line, listening addresses and license lock."""
+"""This machine's SERVER line, listening addresses and license lock.
+
+Modules:
+
+    machine          finding the local SERVER line, and opening its sockets
+    address_monitor  addresses that are assigned after startup
+    license_lock     preventing a second server from using the same license
+"""

@@ -1,4 +1,4 @@
-"""Listen on addresses that the machine gets after the server has started, as from DHCP at boot."""
+"""Listen on addresses that are assigned after the server has started, as by DHCP at boot."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from palserver.model.addresses import format_server_name, is_loopback
 
 FAST_POLL_INTERVAL_S = 2.0
 FAST_POLL_PERIOD_S = 300.0
-"""For this long after its start, a server looks for new addresses of its host every `FAST_POLL_INTERVAL_S`."""
+"""How long after startup the fast poll interval applies."""
 
 SLOW_POLL_INTERVAL_S = 60.0
 
@@ -24,21 +24,21 @@ log = logging.getLogger("palserver")
 
 
 async def wait_for_address(
-    server: ServerLine, wanted: str | None, stop: asyncio.Event, on_wait: Callable[[], None]
+    server: ServerLine, listen: str | None, stop: asyncio.Event, on_wait: Callable[[], None]
 ) -> None:
-    """Wait until this machine has an address to listen on, or until ``stop`` is set.
+    """Wait until the listening address is assigned, as by DHCP at boot, or until ``stop`` is set.
 
-    ``wanted`` is the value of ``--listen``. ``on_wait`` is called once, if there is no address yet.
+    ``listen`` is the value of ``--listen``. ``on_wait`` is called once if waiting is necessary.
     """
-    host, _ = machine.get_listen_endpoint(server, wanted)
+    host, _ = machine.get_listen_endpoint(server, listen)
     is_waiting = False
     while not stop.is_set():
         try:
-            await asyncio.to_thread(machine.resolve_listen_addresses, server, wanted)
+            await asyncio.to_thread(machine.resolve_listen_addresses, server, listen)
         except ConfigError:
             if not is_waiting:
                 is_waiting = True
-                log.warning("%s is no address of this machine yet. Waiting for it.", host)
+                log.warning("Waiting for %s to become available as a local address.", host)
                 on_wait()
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), FAST_POLL_INTERVAL_S)

@@ -1,9 +1,8 @@
-"""Keep a second server on this machine from granting the same seats.
+"""Prevent a second server on this machine from granting the same seats.
 
-Two servers with one license would each grant all its seats. So a server takes a machine-wide lock
-for each feature. The lock's name is made from signed parts of the license: host ID, the server's
-public key, vendor and feature. A second server therefore needs the same lock even if it has another
-port, state folder or account, or a renewal of the license.
+Each server acquires a machine-wide lock per feature. The lock's name is derived from signed parts
+of the license: host ID, server key, vendor and feature. A second server therefore needs the same
+lock even if it uses a different port, state directory or account, or a renewed license.
 """
 
 from __future__ import annotations
@@ -31,21 +30,27 @@ class LicenseInUseError(ConfigError):
 
 
 class LicenseLock:
-    """Machine-wide locks that keep a second server from serving the same licensed features.
+    """Machine-wide locks that prevent a second server from serving the same features.
 
-    The operating system releases them when this process ends.
+    The operating system releases them when the process exits.
     """
 
-    def __init__(self, take: Callable[[str, str], Callable[[], None]] | None = None) -> None:
-        self._take = take or _take
-        self._held: dict[str, Callable[[], None]] = {}
+    def __init__(
+        self, acquire_lock: Callable[[str, str], Callable[[], None]] | None = None
+    ) -> None:
+        self._acquire_lock = acquire_lock or _acquire_lock
+        self._held: dict[str, Callable[[], None]] = {}  # Release functions by lock name.
 
     def acquire(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Take the locks for the features of this license, and release all other locks.
 
         Raises ConfigError if another server has one of them. The held locks then stay as they were.
         """
-        alike = [each for each in license_file.servers if _identity(each) == _identity(server)]
+        alike = [
+            each
+            for each in license_file.servers
+            if _machine_identity(each) == _machine_identity(server)
+        ]
         # A license may name one machine on several SERVER lines, and so allow it several servers.
         # Hosts and ports are not signed, so they cannot tell these servers apart: each takes one of
         # as many slots as there are such lines. A slot is not tied to the position of a line, which
@@ -58,22 +63,22 @@ class LicenseLock:
         line = _lock_names(license_file, server, (get_endpoint(server), twins.index(server)))
         for names in choices[:-1]:
             with suppress(ConfigError):
-                return self._hold(names | line)
-        return self._hold(choices[-1] | (line if len(alike) > 1 else {}))
+                return self._replace_locks(names | line)
+        return self._replace_locks(choices[-1] | (line if len(alike) > 1 else {}))
 
-    def _hold(self, wanted: dict[str, str]) -> None:
-        """Take the ``wanted`` locks, and then release all other locks of this object.
+    def _replace_locks(self, required: dict[str, str]) -> None:
+        """Acquire all of the ``required`` locks or none, then release those no longer needed.
 
-        ``wanted`` maps the name of each lock to the feature that it protects. New locks are taken
-        before old ones are released, so that no other server starts in between.
+        ``required`` maps lock names to features. Acquiring before releasing leaves no gap in which
+        another server could start.
         """
-        with ExitStack() as undo:
-            for name, feature in wanted.items():
+        with ExitStack() as rollback:
+            for name, feature in required.items():
                 if name not in self._held:
-                    self._held[name] = self._take(name, feature)
-                    undo.callback(self._release, name)
-            undo.pop_all()
-        for name in self._held.keys() - wanted.keys():
+                    self._held[name] = self._acquire_lock(name, feature)
+                    rollback.callback(self._release, name)
+            rollback.pop_all()
+        for name in self._held.keys() - required.keys():
             self._release(name)
 
     def close(self) -> None:
@@ -86,22 +91,22 @@ class LicenseLock:
 
 
 def is_license_locked(license_file: LicenseFile, server: ServerLine) -> bool:
-    """Return whether a server on this machine holds the locks for this license's features. Blocks.
+    """Return whether a server on this machine is already using this license. Blocks.
 
-    On Linux this only reads the system's list of locks. On other systems it tries to take the locks
-    and releases them at once. A server that starts in just that moment may find them taken, and
-    fail to start.
+    On Linux the locks are abstract Unix sockets, which can be listed without side effects.
+    Elsewhere they must be acquired briefly, which can make a server that is starting at that moment
+    fail.
     """
 
-    def look(name: str, feature: str) -> Callable[[], None]:
-        if f"@{name}".encode() in listed:
+    def check_without_locking(name: str, feature: str) -> Callable[[], None]:
+        if f"@{name}".encode() in socket_names:
             raise LicenseInUseError(feature)
         return lambda: None
 
     is_linux = sys.platform == "linux"
     try:
-        listed = set(Path("/proc/net/unix").read_bytes().split() if is_linux else ())
-        with closing(LicenseLock(look if is_linux else None)) as lock:
+        socket_names = set(Path("/proc/net/unix").read_bytes().split() if is_linux else ())
+        with closing(LicenseLock(check_without_locking if is_linux else None)) as lock:
             lock.acquire(license_file, server)
     except (ConfigError, OSError) as error:
         return isinstance(error, LicenseInUseError)
@@ -109,48 +114,47 @@ def is_license_locked(license_file: LicenseFile, server: ServerLine) -> bool:
 
 
 def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> dict[str, str]:
-    """Return the name of each lock that a server needs, with the feature that it protects.
+    """Return the names of the machine-wide locks for a license, each mapped to its feature.
 
-    ``slot`` is a value that goes into every name. A license that names one machine on several
-    SERVER lines allows several servers there. Each of them passes a different ``slot``, so that
-    their locks do not collide.
+    ``slot`` is hashed into every name. If a license allows several servers on one machine, each
+    passes a different value, so that their locks do not collide.
     """
     names = {}
     for line in license_file.features:
-        publisher, _ = parse_sign_value(line.sign or "") or (b"", b"")
-        # Servers up to 0.3.0 take only the lock that is named with the publisher's key.
-        for key in (b"", publisher):
-            parts = _identity(server), slot, key, line.vendor, line.name
+        publisher_key, _ = parse_sign_value(line.sign or "") or (b"", b"")
+        # Lock both with and without the key, since releases up to 0.3.0 lock only with it.
+        for key in (b"", publisher_key):
+            parts = _machine_identity(server), slot, key, line.vendor, line.name
             names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
     return names
 
 
-def _identity(server: ServerLine) -> object:
+def _machine_identity(server: ServerLine) -> object:
     """Return the signed parts of a SERVER line: its host IDs and its public key."""
     return sorted(map(normalize_hostid, server.hostid.split())), server.key
 
 
-def _take(name: str, feature: str) -> Callable[[], None]:
-    """Take a lock, and return a function that releases it. Raises ConfigError if it is taken."""
-    with ExitStack() as held:
+def _acquire_lock(name: str, feature: str) -> Callable[[], None]:
+    """Acquire a machine-wide lock, and return its release function. Raises ConfigError if held."""
+    with ExitStack() as stack:
         try:
-            if _lock(name, held):
-                return held.pop_all().close
+            if _lock(name, stack):
+                return stack.pop_all().close
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
-                raise ConfigError(f"Cannot lock the license of {feature}: {error}.") from error
+                raise ConfigError(f"Cannot lock the license for {feature}: {error}.") from error
     raise LicenseInUseError(
-        f"Another palserver on this machine already serves this license ({feature}).",
-        advice="Stop it first. To give it a new license, run `palserver reread`.",
+        f"Another palserver on this machine is already serving this license ({feature}).",
+        advice="Stop it first. To load a new license into it instead, run `palserver reread`.",
     )
 
 
-def _lock(name: str, held: ExitStack) -> bool:
+def _lock(name: str, stack: ExitStack) -> bool:
     if sys.platform == "linux":
-        # A name without a file: a service may have a /tmp of its own, and old files are deleted.
-        held.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
+        # Use an abstract socket: a service may have a private /tmp, and old files get cleaned up.
+        stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")
         return True
     else:  # noqa: RET505 - for mypy
-        shared = Path(os.environ["PROGRAMDATA"] if os.name == "nt" else "/var/tmp")  # noqa: S108
-        descriptor = os.open(shared / f"{name}.lock", os.O_RDONLY | os.O_CREAT, 0o644)
-        return try_lock(held.enter_context(os.fdopen(descriptor, "rb"))) is not False
+        shared_dir = Path(os.environ["PROGRAMDATA"] if os.name == "nt" else "/var/tmp")  # noqa: S108
+        descriptor = os.open(shared_dir / f"{name}.lock", os.O_RDONLY | os.O_CREAT, 0o644)
+        return try_lock(stack.enter_context(os.fdopen(descriptor, "rb"))) is not False

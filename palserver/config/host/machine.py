@@ -1,6 +1,6 @@
-"""Find the SERVER line of this machine, and listen on its address. All calls block.
+"""Find this machine's SERVER line, and listen on its address. All calls block.
 
-These are the rules T12 and T13 of docs/explanation/high-availability.md.
+See rules T12 and T13 in docs/explanation/high-availability.md.
 """
 
 from __future__ import annotations
@@ -96,142 +96,131 @@ def find_local_server_line(
 
 
 def split_host_port(text: str) -> tuple[str, int | None]:
-    """Read HOST or HOST:PORT.
+    """Parse HOST or HOST:PORT.
 
     >>> split_host_port("[::1]:27000"), split_host_port("::1"), split_host_port("lic1")
     (('::1', 27000), ('::1', None), ('lic1', None))
     """
-    found = re.fullmatch(r"(\[.*\]|[^:]+):([0-9]{1,5})", text)
-    return (found[1].strip("[]"), int(found[2])) if found else (text.strip("[]"), None)
+    match = re.fullmatch(r"(\[.*\]|[^:]+):([0-9]{1,5})", text)
+    return (match[1].strip("[]"), int(match[2])) if match else (text.strip("[]"), None)
 
 
-def get_listen_endpoint(server: ServerLine, wanted: str | None) -> tuple[str, int | None]:
-    """Return the host and the port to listen on.
-
-    They come from ``wanted``, the value of ``--listen``. The SERVER line gives what that lacks.
-    """
-    host, port = split_host_port(wanted) if wanted else (get_server_host(server), None)
+def get_listen_endpoint(server: ServerLine, listen: str | None) -> tuple[str, int | None]:
+    """Return the host and port from ``--listen``, each defaulting to that of the SERVER line."""
+    host, port = split_host_port(listen) if listen else (get_server_host(server), None)
     if port and port > MAX_PORT:
-        what = f"Cannot listen on port {port} of {host}: there is no such port."
-        raise ConfigError(what, advice=f"Give --listen a port up to {MAX_PORT}.")
+        message = f"Cannot listen on port {port} of {host}: the port number is out of range."
+        raise ConfigError(message, advice=f"The port for --listen must not exceed {MAX_PORT}.")
     return host.lower(), port or server.port
 
 
-def resolve_listen_addresses(server: ServerLine, wanted: str | None) -> list[str]:
-    """Return the IP addresses to listen on. Raises ConfigError if this machine has none of them.
+def resolve_listen_addresses(server: ServerLine, listen: str | None) -> list[str]:
+    """Resolve the host in ``--listen``, or else on the SERVER line, to the IP addresses to bind.
 
-    They are the addresses of the host in ``wanted`` (``--listen``), or else in the SERVER line.
+    Raises ConfigError if none of them belongs to this machine.
     """
-    host, _ = get_listen_endpoint(server, wanted)
+    host, _ = get_listen_endpoint(server, listen)
     addresses = [host] if host in {"0.0.0.0", "::"} else resolve_local_addresses(host)  # noqa: S104
     if not addresses:
         raise ConfigError(
             f"Cannot listen on {host}: it is not a name or address of this machine.",
-            advice=_advise_host(wanted),
+            advice=_format_listen_advice(listen),
         )
     return addresses
 
 
-def _advise_host(wanted: str | None) -> str:
-    if not wanted:
+def _format_listen_advice(listen: str | None) -> str:
+    """Return advice for a listening host that does not resolve to this machine."""
+    if not listen:
         return (
-            "Correct the host on the SERVER line, which is not signed, or name an address:"
-            " --listen 0.0.0.0 means all of them."
+            "Correct the host name on the SERVER line (this does not invalidate the signature), or"
+            " set --listen 0.0.0.0 to listen on all addresses."
         )
-    # A port alone, or the form of SERVERNAME.
-    found = re.fullmatch(r"[*:]*([0-9]{1,5})(?:@.*)?", wanted)
-    example = f"0.0.0.0:{found[1]}" if found else "0.0.0.0"  # noqa: S104
+    # If the user gave a bare port or port@host by mistake, use that port in the example.
+    match = re.fullmatch(r"[*:]*([0-9]{1,5})(?:@.*)?", listen)
+    example = f"0.0.0.0:{match[1]}" if match else "0.0.0.0"  # noqa: S104
     return f"The value of --listen must be HOST or HOST:PORT, such as {example} for all addresses."
 
 
 def check_loopback_only(
-    server: ServerLine, wanted: str | None, addresses: Sequence[str]
+    server: ServerLine, listen: str | None, addresses: Sequence[str]
 ) -> list[Alert]:
-    """Warn if the server's host name resolves only to loopback, which other computers cannot reach.
+    """Warn if the host name resolves only to loopback, which other computers cannot reach.
 
-    For example, Debian resolves a machine's own name to 127.0.1.1. ``wanted`` is the value of
-    ``--listen``, and ``addresses`` are the addresses to listen on. A host such as ``localhost``
-    gets no warning, since the administrator then wants loopback.
+    For example, Debian resolves the machine's name to 127.0.1.1. An explicit loopback host such as
+    ``localhost`` is considered intentional.
     """
-    host, _ = get_listen_endpoint(server, wanted)
-    is_meant = is_loopback(host) or host.rstrip(".").rpartition(".")[2] == "localhost"
-    if is_meant or not all(map(is_loopback, addresses)):
+    host, _ = get_listen_endpoint(server, listen)
+    is_intentional = is_loopback(host) or host.rstrip(".").rpartition(".")[2] == "localhost"
+    if is_intentional or not all(map(is_loopback, addresses)):
         return []
     text = (
-        f"Other computers cannot reach this server: here {host} is the loopback address"
-        f" {addresses[0]}. Start it with --listen 0.0.0.0, or correct the hosts file."
+        f"Other computers cannot reach this server because {host} resolves to the loopback address"
+        f" {addresses[0]}. Set --listen 0.0.0.0, or correct the hosts file."
     )
     return [Alert(kind="listen", text=text)]
 
 
 def choose_wildcard_address(server: ServerLine) -> str | None:
-    """Return ``0.0.0.0`` as the address to listen on, if the host's name leads only to loopback.
-
-    On Debian a machine's own name leads to 127.0.1.1, which other computers cannot reach. The
-    result is None if the host of the SERVER line has another address. It is also None for a host
-    such as ``localhost``, where the administrator wants loopback.
-    """
+    """Return ``0.0.0.0`` if the host unintentionally resolves only to loopback, otherwise None."""
     addresses = resolve_local_addresses(get_server_host(server))
     return "0.0.0.0" if addresses and check_loopback_only(server, None, addresses) else None  # noqa: S104
 
 
 def open_listeners(
-    server: ServerLine, wanted: str | None, alerts: list[Alert] | None = None
+    server: ServerLine, listen: str | None, alerts: list[Alert] | None = None
 ) -> list[socket.socket]:
-    """Return listening sockets for a SERVER line, or for ``--listen``. Raises ConfigError.
+    """Bind all listening addresses on the configured port, or on the first free default port.
 
-    A warning is added to ``alerts`` if the sockets hide another server on the same port.
+    Appends to ``alerts`` if a socket shadows another server on that port. Raises ConfigError.
     """
-    host, port = get_listen_endpoint(server, wanted)
-    addresses = resolve_listen_addresses(server, wanted)
+    host, configured_port = get_listen_endpoint(server, listen)
+    addresses = resolve_listen_addresses(server, listen)
     cause = ""
-    for each in [port] if port else DEFAULT_PORTS:
-        hidden = [address for address in addresses if would_shadow_listener(address, each)]
+    for port in [configured_port] if configured_port else DEFAULT_PORTS:
+        shadowed = [address for address in addresses if would_shadow_listener(address, port)]
         try:
-            with ExitStack() as bound:
-                sockets = [bound.enter_context(bind(address, each)) for address in addresses]
-                bound.pop_all()
+            with ExitStack() as cleanup:
+                sockets = [cleanup.enter_context(bind(address, port)) for address in addresses]
+                cleanup.pop_all()
                 # Only a warning, because clients may already depend on this port.
-                if hidden and alerts is not None:
-                    alerts.append(_describe_port_conflict(hidden[0], each))
+                if shadowed and alerts is not None:
+                    alerts.append(_describe_port_conflict(shadowed[0], port))
                 return sockets
         except OSError as error:
-            is_taken = error.errno == errno.EADDRINUSE
-            cause = "it is already in use" if is_taken else os.strerror(error.errno or 0)
-    place = "into --listen" if wanted and split_host_port(wanted)[1] else "on the SERVER line"
+            is_in_use = error.errno == errno.EADDRINUSE
+            cause = "it is already in use" if is_in_use else os.strerror(error.errno or 0)
+    port_source = "in --listen" if listen and split_host_port(listen)[1] else "on the SERVER line"
     raise ConfigError(
-        f"Cannot listen on port {port or '27000 to 27009'} of {host}: {cause}.",
-        advice=f"Stop the program that has the port, or write another one {place} and"
-        " in the clients' SERVERNAME. The port is not signed.",
+        f"Cannot listen on port {configured_port or '27000 to 27009'} of {host}: {cause}.",
+        advice=f"Stop the process that is using the port, or change the port {port_source} and"
+        " in the clients' SERVERNAME. Changing it does not invalidate the license signature.",
     )
 
 
 def _describe_port_conflict(address: str, port: int) -> Alert:
     text = (
         f"Port {port} is also used by another server, whose clients would reach this one when"
-        f" they connect to {address}. Give one of the two a different port, on its"
+        f" they connect to {address}. Change the port of either server, both on its"
         " SERVER line and in its clients' SERVERNAME."
     )
     return Alert(kind="listen", text=text)
 
 
 def check_listen_after_restart(
-    server: ServerLine, wanted: str | None, current_port: int
+    server: ServerLine, listen: str | None, current_port: int
 ) -> list[Alert]:
-    """Test whether the server could listen after a restart with a new license or new settings.
+    """Check that the server could bind its newly configured address after a restart.
 
-    ``server`` is the new SERVER line, and ``wanted`` is the new value of ``--listen``. The new port
-    is opened for a moment, unless it is ``own_port``, on which the running server listens.
-
-    Raises ConfigError if the server could not listen. Returns a warning if it would listen only on
-    loopback by mistake, or would hide another server.
+    The port is opened briefly, unless the running server already uses it. Raises ConfigError on
+    failure. Returns warnings if it would listen only on loopback, or shadow another server.
     """
-    _, port = get_listen_endpoint(server, wanted)
+    _, port = get_listen_endpoint(server, listen)
     alerts: list[Alert] = []
     if port not in {None, current_port}:
-        for each in open_listeners(server, wanted, alerts):
-            each.close()
-    return [*alerts, *check_loopback_only(server, wanted, resolve_listen_addresses(server, wanted))]
+        for sock in open_listeners(server, listen, alerts):
+            sock.close()
+    return [*alerts, *check_loopback_only(server, listen, resolve_listen_addresses(server, listen))]
 
 
 def bind(address: str, port: int) -> socket.socket:

@@ -1,12 +1,13 @@
-"""``servers.json``: the present and former servers that a server remembers in its state folder.
+"""``servers.json``: the current and previous servers, stored in the state directory.
 
-A *former server* is one that an earlier license named and the present one does not. For example,
-when a triad is reduced to a single server, the other two become former servers. So does a machine
-that was replaced, or from which the state folder was copied. A former server may still grant the
-same seats; `former_servers` decides what to do then.
+A *previous server* is listed in an earlier license but not in the current one. For example, when a
+triad is reduced to a single server, the other two become previous servers. So does a machine that
+was replaced, or whose state directory was copied. A previous server may still be granting the same
+seats; `startup_gate` decides how to handle that.
 
-``waits.json`` records for which former servers this one still waits. Release 0.6.0 updates only
-``servers.json``, so ``waits.json`` repeats the former servers and is ignored if they differ.
+``waits.json`` records which previous servers this server is still waiting for. Release 0.6.0
+updates only ``servers.json``, so ``waits.json`` repeats the previous servers and is ignored if they
+differ.
 """
 
 from __future__ import annotations
@@ -31,21 +32,20 @@ FORMAT_VERSION = 1
 
 DAY_S = 24 * HOUR_S
 RETENTION_S = 400 * DAY_S
-"""How long a former server is remembered after it was last seen serving the same seats."""
+"""How long a previous server is retained after it was last seen serving the same seats."""
 
 MAX_PREVIOUS_SERVERS = 30
 MAX_LOCAL_ADDRESSES = 5
 
-_DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
+_READ_ERRORS = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
 class ServerIdentity(NamedTuple):
-    """The address and identity of a server, as its SERVER line gives them.
+    """A server's address and machine identity, taken from its SERVER line.
 
     Attributes:
-        address: Its ``port@host``, in lower case.
-        machine: The host ID and the public key on the line, as one text. It is empty if the host ID
-            is ``ANY`` and the line has no ``KEY``.
+        address: Its ``port@host``, in lowercase.
+        machine: Its host ID and public key. Empty if the host ID is ``ANY`` and there is no key.
     """
 
     address: str
@@ -53,7 +53,7 @@ class ServerIdentity(NamedTuple):
 
     @classmethod
     def from_server_line(cls, server: ServerLine) -> ServerIdentity:
-        """Return the ``port@host`` of a SERVER line, together with its host ID and public key."""
+        """Return the normalized identity of a SERVER line."""
         words = [*sorted(map(normalize_hostid, server.hostid.split())), server.key or ""]
         address = format_server_name((get_server_host(server).lower(), server.port or 0))
         return cls(address, " ".join(word for word in words if word not in {"", "any"}))
@@ -61,25 +61,22 @@ class ServerIdentity(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerHistory:
-    """What a server remembers about the servers of its present license, and its former servers.
+    """The servers in the current license, and the previous servers to probe for split-brain.
 
-    The server asks these former servers whether they still grant the same seats. The fields are
-    stored in the state folder, so they must keep their names.
+    The field names are stored in the state directory and must not change.
 
     Attributes:
-        lines: The SERVER lines at the last start or reread, with this server's own line first.
-        former: Maps the ``port@host`` of each former server to the time at which it was last known
-            to serve the same seats as this server.
-        only_as_triad: The addresses of former servers that may share this server's cluster id
-            although they have their own license. Such a server matters only while it is in a triad
-            whose license names this server.
-        own_addresses: Each ``port@host`` that this server has had, the present one last.
-        cluster: The cluster id that this server had when its SERVER lines last changed.
-        term: The highest term that a former server with that cluster id has reported, or a partner
-            that served alone.
-        awaited: The servers that became former ones after this server was last master or standby.
-            It holds back only for these.
-        dismissed: The former servers whose warning ``reread --force`` has dismissed.
+        lines: The servers at the last startup or reread, with the local server first.
+        former: When each previous server, by ``port@host``, was last known to serve the same seats.
+        only_as_triad: Previous servers that may share the cluster ID despite being licensed
+            separately. They matter only while in a triad whose license lists this server.
+        own_addresses: The addresses that this server has used, with the current one last.
+        cluster: This server's cluster ID when its SERVER lines last changed.
+        term: The highest term reported by a previous server with that cluster ID, or by a peer that
+            ran standalone.
+        awaited: The previous servers added since this server was last master or standby. Only these
+            can block it from serving.
+        dismissed: The previous servers whose warning was dismissed with ``reread --force``.
     """
 
     lines: Sequence[ServerIdentity] = ()
@@ -100,7 +97,7 @@ class ServerHistory:
         if [*lines] == [*self.lines]:
             return self
         partners = {each.address for each in lines[1:]}
-        former = {name: at_s for name, at_s in self.former.items() if name not in partners}
+        former = {name: seen_s for name, seen_s in self.former.items() if name not in partners}
         # A partner with the same host ID and key is only spelled in another way.
         machines = {each.machine for each in lines[1:]} - {"", lines[0].machine}
         left = [
@@ -123,109 +120,112 @@ class ServerHistory:
         ).with_awaited(left)
 
     def with_awaited(self, addresses: Collection[str]) -> ServerHistory:
-        """Return a copy of this record in which the wait for these former servers has begun."""
+        """Return a copy in which this server also waits for these previous servers to stop."""
         awaited = self.awaited.union(addresses).intersection(self.former)
         dismissed = self.dismissed.intersection(self.former) - awaited
         return replace(self, awaited=awaited, dismissed=dismissed)
 
     def with_waits_cleared(self) -> ServerHistory:
-        """Return this record for a server that has become master or standby: all waits end."""
+        """Return a copy with no waits, for a server that has become master or standby."""
         return replace(self, awaited=frozenset())
 
     def without_servers(self, addresses: Collection[str]) -> ServerHistory:
-        """Return a copy of this record that lacks the former servers at ``addresses``."""
-        former = {name: at_s for name, at_s in self.former.items() if name not in addresses}
+        """Return a copy with these previous servers removed."""
+        former = {name: seen_s for name, seen_s in self.former.items() if name not in addresses}
         awaited = self.awaited.difference(addresses)
         dismissed = self.dismissed.difference(addresses)
         return replace(self, former=former, awaited=awaited, dismissed=dismissed)
 
     def with_last_seen(self, seen: Collection[str], wall_s: float) -> ServerHistory:
-        """Return this record, updated after the former servers were asked for their status.
+        """Return a copy with refreshed last-seen times, dropping servers unseen for `RETENTION_S`.
 
-        ``seen`` has the addresses of the former servers that answered and are licensed for the same
-        seats. Their time of last contact becomes ``wall_s``, but at most once a day, to save disk
-        writes. A former server that has not been seen for 400 days is forgotten.
+        ``seen`` lists the previous servers that responded to a probe and are licensed for the same
+        seats. Each timestamp is updated at most once a day, to save disk writes.
         """
-        former = {
-            name: wall_s if name in seen and wall_s > at_s + DAY_S else at_s
-            for name, at_s in self.former.items()
+        last_seen = {
+            name: wall_s if name in seen and wall_s > seen_s + DAY_S else seen_s
+            for name, seen_s in self.former.items()
         }
-        forgotten = [name for name, at_s in former.items() if wall_s >= at_s + RETENTION_S]
-        return replace(self, former=former).without_servers(forgotten)
+        expired = [name for name, seen_s in last_seen.items() if wall_s >= seen_s + RETENTION_S]
+        return replace(self, former=last_seen).without_servers(expired)
 
 
 def list_server_identities(
     servers: Sequence[ServerLine], local: ServerLine
 ) -> list[ServerIdentity]:
-    """Return the SERVER lines of a license, with this server's ``own`` line first."""
+    """Return the identities of a license's servers, with the ``local`` one first."""
     return [
         ServerIdentity.from_server_line(local),
-        *(ServerIdentity.from_server_line(each) for each in servers if each != local),
+        *(ServerIdentity.from_server_line(server) for server in servers if server != local),
     ]
 
 
 def list_server_ids(lines: Sequence[ServerLine]) -> list[str]:
-    """Return the IDs by which etcd and a triad's seat table name the servers of these lines.
+    """Return a unique ID for each SERVER line, for use in etcd and the replicated seat table.
 
-    An ID is the port and the host ID, such as ``27000@0a1b2c3d4e5f``. If two lines have the same
-    host ID, all IDs use host names instead.
+    An ID is the port and host ID, such as ``27000@0a1b2c3d4e5f``. If two lines share a host ID, all
+    IDs use host names instead.
     """
-    # Administrators spell a host in several ways, so the host ID is the better name.
-    machines = [normalize_hostid(each.hostid) for each in lines]
+    # Prefer host IDs, because the same host name can be written in several ways.
+    machines = [normalize_hostid(line.hostid) for line in lines]
     if len(set(machines)) < len(lines):
-        machines = [each.host.lower() for each in lines]
-    places = [
-        f"{each.port or 0}@{quote(m, safe='')}" for each, m in zip(lines, machines, strict=True)
+        machines = [line.host.lower() for line in lines]
+    ids = [
+        f"{line.port or 0}@{quote(machine, safe='')}"
+        for line, machine in zip(lines, machines, strict=True)
     ]
-    # Lines that are still equal are told apart by a "+" for each earlier one.
-    return [place + "+" * places[:index].count(place) for index, place in enumerate(places)]
+    # Make any remaining duplicates unique by appending one "+" per earlier occurrence.
+    return [server_id + "+" * ids[:index].count(server_id) for index, server_id in enumerate(ids)]
 
 
 def read_server_history(
-    folder: Path,
-    infer_awaited: Callable[[ServerHistory], Collection[str]] = lambda memory: memory.former,
+    state_dir: Path,
+    infer_awaited: Callable[[ServerHistory], Collection[str]] = lambda history: history.former,
 ) -> ServerHistory:
-    """Read a state folder's record of its present and former servers. Blocks.
+    """Load the current and previous servers, which are tracked to prevent split-brain. Blocks.
 
-    The record is empty if ``servers.json`` is missing or damaged. Without a matching
-    ``waits.json``, ``infer_awaited`` says which former servers are awaited; by default, all.
+    A missing or corrupt file gives an empty history. A second file lists the previous servers that
+    must stop before this one serves. If that file is missing or stale, ``infer_awaited`` selects
+    them (by default, all).
     """
     try:
-        stored = read_json(folder / SERVER_HISTORY_FILE)
-        memory = ServerHistory(
+        stored = read_json(state_dir / SERVER_HISTORY_FILE)
+        history = ServerHistory(
             lines=tuple(
                 ServerIdentity(str(address), str(machine)) for address, machine in stored["lines"]
             ),
-            former={name: float(at_s) for name, at_s in stored["former"].items()},
+            former={name: float(seen_s) for name, seen_s in stored["former"].items()},
             only_as_triad=tuple(map(str, stored["only_as_triad"])),
             own_addresses=tuple(map(str, stored["own_addresses"])),
             cluster=str(stored["cluster"]),
             term=int(stored["term"]),
         )
-    except _DAMAGE:
+    except _READ_ERRORS:
         return ServerHistory()
-    if not memory.former:
-        return memory
-    with suppress(*_DAMAGE):
-        waits = read_json(folder / WAITS_FILE)
-        if waits["former"] == memory.former:
+    if not history.former:
+        return history
+    with suppress(*_READ_ERRORS):
+        waits = read_json(state_dir / WAITS_FILE)
+        if waits["former"] == history.former:
             dismissed = frozenset(waits["dismissed"])
-            return replace(memory, dismissed=dismissed).with_awaited(waits["awaited"])
-    return memory.with_awaited(infer_awaited(memory))
+            return replace(history, dismissed=dismissed).with_awaited(waits["awaited"])
+    return history.with_awaited(infer_awaited(history))
 
 
-def write_server_history(folder: Path, memory: ServerHistory) -> None:
-    """Write the record of present and former servers to a state folder.
+def write_server_history(state_dir: Path, history: ServerHistory) -> None:
+    """Persist the current and previous servers, ignoring write errors. Blocks.
 
-    A failed write is ignored. Blocks.
+    The servers being waited for go into a separate file, for compatibility with release 0.6.0. That
+    file repeats the previous servers, so that a reader can detect when it is stale.
     """
-    servers = asdict(memory)
+    servers = asdict(history)
     waits = {name: sorted(servers.pop(name)) for name in ("awaited", "dismissed")}
     with suppress(OSError):
-        write_json(folder / SERVER_HISTORY_FILE, {"version": FORMAT_VERSION, **servers})
-        if memory.former:
+        write_json(state_dir / SERVER_HISTORY_FILE, {"version": FORMAT_VERSION, **servers})
+        if history.former:
             write_json(
-                folder / WAITS_FILE, {"version": FORMAT_VERSION, "former": memory.former, **waits}
+                state_dir / WAITS_FILE,
+                {"version": FORMAT_VERSION, "former": history.former, **waits},
             )
         else:
-            (folder / WAITS_FILE).unlink(missing_ok=True)
+            (state_dir / WAITS_FILE).unlink(missing_ok=True)

@@ -1,14 +1,14 @@
-"""Decide from the answers of former servers whether this server may grant seats. No I/O.
+"""Decide from the status of previous servers whether this server may grant seats. No I/O.
 
-`server_memory` says which servers are former ones. Example: lic1 has served in a triad with lic2
-and lic3, and starts with a license for one server. While lic2 responds as master, lic1 *holds
-back*: it grants nothing. When lic2 is stopped, lic3 loses its quorum, and lic1 begins to serve.
+`server_history` tracks the previous servers. For example, lic1 was in a triad with lic2 and lic3,
+and restarts with a single-server license. While lic2 responds as master, lic1 is *blocked* and
+grants nothing. When lic2 is stopped, lic3 loses quorum, and lic1 starts serving.
 
-That ends the wait for good, because lic1 is now the server in production. If it stopped whenever a
-retired machine was powered on, all users would lose their seats. From then on it only warns.
+From then on lic1 only warns, because it is now the production server. If it stopped whenever a
+retired machine was powered on, all users would lose their seats.
 
-Two servers cannot wait for each other forever. A server that holds back does not report itself as
-master, and the wait for former servers without a master ends after about one failover time.
+Two servers cannot deadlock: a blocked server does not report itself as master, and the wait for
+previous servers without a master expires after about one failover time.
 """
 
 from __future__ import annotations
@@ -22,34 +22,30 @@ from palserver.model.addresses import matches_any_server
 from palserver.model.timing import LONG_AGO
 
 RESTART_GRACE_S = 10.0
-"""How long a server still holds back after a former server has last answered as master.
-
-That master may only be restarting.
-"""
+"""How long to stay blocked after a previous master last responded, in case it is restarting."""
 
 ELECTION_GRACE_S = 10.0
-"""How much longer than their failover time a server waits for former servers to elect a master."""
+"""How long to wait, beyond their failover time, for previous servers to elect a master."""
 
 NETWORK_STARTUP_GRACE_S = 60.0
-"""How long into its first run a single server still stops for a triad that names it.
+"""How long into its first run a standalone server can still be blocked by a triad that lists it.
 
-At boot the network may come up after the server, so that a running triad seems to be down.
+At boot, the network may come up after the server, making a running triad appear to be down.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStatus:
-    """What a server says of itself in its status reply. Names are ``port@host`` in lower case.
+    """A server's parsed status response. Server names are ``port@host`` in lowercase.
 
     Attributes:
-        address: The ``port@host`` at which the server was asked.
-        node: The name that the server gives itself.
-        triad: The servers of its license; one name for a single server.
-        master: The name of the master that it knows, which may be its own name; empty if it knows
-            none.
-        gives_way_to: The servers for which it would still hold back.
-        features: The features for which it has a valid license; None if that is unknown.
-        hostid: The host ID on a single server's SERVER line; empty if unknown.
+        address: The address that was probed.
+        node: The name that the server reports for itself.
+        triad: The servers in its license; just one for a standalone server.
+        master: Its current master, which may be itself; empty if it has none.
+        defers_to: The servers that can still block it.
+        features: The features for which it has a valid license; None if unknown.
+        hostid: The host ID on a standalone server's SERVER line; empty if unknown.
         key: The public key on that line; empty if unknown.
     """
 
@@ -74,21 +70,16 @@ class ServerStatus:
 
 
 class PreviousServerGroups(NamedTuple):
-    """The former servers that have answered, grouped by whether this server must hold back.
+    """The previous servers that responded, grouped by their effect on this server.
 
     Attributes:
-        serving: The servers that grant the same seats as this server would, or follow a master that
-            does. This server must hold back for them.
-        starting: The servers that have no master, but may have one in a moment. When this server
-            starts, it waits a short time for them.
-        idle: The servers that are licensed for the same seats, but for which this server need not
-            hold back. An example is the last running server of a triad, which has no quorum and so
-            grants nothing.
-        returned: The answers that came from this server itself, or from a server of its present
-            triad. These are not former servers after all, and need not be asked again.
-        competing: The servers that grant the same seats, but for which the wait has ended. They
-            only cause a warning.
-        dismissed: The servers whose warning the administrator has dismissed.
+        blocking: They grant the same seats, or follow a master that does. This server must wait.
+        starting: They may be about to elect a master. This server waits briefly at startup.
+        idle: They are licensed for the same seats but pose no risk, like the last running server of
+            a triad, which has no quorum.
+        rejoined: They turned out to be this server or a current peer, and need no more probing.
+        competing: They grant the same seats, but the wait is over, so they only cause a warning.
+        dismissed: The administrator has dismissed the warning about them.
     """
 
     blocking: Sequence[ServerStatus] = ()
@@ -100,152 +91,185 @@ class PreviousServerGroups(NamedTuple):
 
     @property
     def running(self) -> list[ServerStatus]:
-        """All former servers that run and are licensed for the same seats as this server."""
+        """All running previous servers that are licensed for the same seats as this server."""
         return [*self.blocking, *self.starting, *self.idle, *self.competing, *self.dismissed]
 
 
 def classify_previous_servers(
-    own: ServerStatus, memory: ServerHistory, answers: Sequence[ServerStatus]
+    local: ServerStatus, history: ServerHistory, responses: Sequence[ServerStatus]
 ) -> PreviousServerGroups:
-    """Group the answers of former servers by whether they keep this server from granting seats.
+    """Group the servers of an earlier license by their risk of split-brain with this server.
 
-    ``own`` is this server's status. An answer is dropped if it comes from an unrelated server, such
-    as another product's server that has taken over the address.
+    A server with an active master blocks this one if it is still on the wait list. Otherwise it is
+    competing, which only causes a warning. Unrelated servers that reuse an address are ignored.
     """
-    returned = [each for each in answers if _is_self_or_partner(own, each)]
-    running = [e for e in answers if e not in returned and _has_same_seats(own, memory, e)]
-    serving, starting, idle, competing, dismissed = [], [], [], [], []
-    for each in running:
-        is_awaited = each.address in memory.awaited
-        if each.address in memory.dismissed:
-            dismissed.append(each)
-        # Two triads with two servers in common are one triad in which a machine is being replaced.
-        # Its etcd allows one master.
-        elif _count_common(own, each) > 1:
-            idle.append(each)
-        elif _serves(own, each, running):
-            if is_awaited:
-                serving.append(each)
+    rejoined = [server for server in responses if _is_self_or_peer(local, server)]
+    running = [
+        server
+        for server in responses
+        if server not in rejoined and _has_same_seats(local, history, server)
+    ]
+    blocking, starting, idle, competing, dismissed = [], [], [], [], []
+    for server in running:
+        is_on_wait_list = server.address in history.awaited
+        if server.address in history.dismissed:
+            dismissed.append(server)
+        elif _count_shared_servers(local, server) > 1:
+            # This is the same cluster with one machine being replaced. etcd allows only one master.
+            idle.append(server)
+        elif _has_active_master(local, server, running):
+            if is_on_wait_list:
+                blocking.append(server)
             else:
-                competing.append(each)
-        elif is_awaited and _may_start(own, each, running):
-            starting.append(each)
+                competing.append(server)
+        elif is_on_wait_list and _may_elect_master(local, server, running):
+            starting.append(server)
         else:
-            idle.append(each)
-    return PreviousServerGroups(serving, starting, idle, returned, competing, dismissed)
+            idle.append(server)
+    return PreviousServerGroups(blocking, starting, idle, rejoined, competing, dismissed)
 
 
-def is_in_triad_with_local_server(memory: ServerHistory, other: ServerStatus) -> bool:
-    """Return whether the other server belongs to a triad whose license names this server."""
+def is_in_triad_with_local_server(history: ServerHistory, other: ServerStatus) -> bool:
+    """Return whether ``other`` belongs to a triad whose license lists this server."""
     return len(other.triad) > 1 and any(
-        matches_any_server(e, other.triad) for e in memory.own_addresses
+        matches_any_server(address, other.triad) for address in history.own_addresses
     )
 
 
-def _is_self_or_partner(own: ServerStatus, other: ServerStatus) -> bool:
-    is_self = (other.node, other.incarnation) == (own.node, own.incarnation)
-    return is_self or _count_common(own, other) == 3
+def _is_self_or_peer(local: ServerStatus, other: ServerStatus) -> bool:
+    is_self = (other.node, other.incarnation) == (local.node, local.incarnation)
+    return is_self or _count_shared_servers(local, other) == 3
 
 
-def _count_common(own: ServerStatus, other: ServerStatus) -> int:
+def _count_shared_servers(local: ServerStatus, other: ServerStatus) -> int:
     """Count the servers that are named both in this server's license and in the other's."""
     counts = [
         sum(matches_any_server(name, b.triad) for name in a.triad)
-        for a, b in ((own, other), (other, own))
+        for a, b in ((local, other), (other, local))
     ]
     # Lines without a port can match several names, so the lower count is the right one.
     return min(counts)
 
 
-def _has_same_seats(own: ServerStatus, memory: ServerHistory, other: ServerStatus) -> bool:
-    """Whether the ``other`` server would grant the same seats as this server, which is ``own``.
+def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerStatus) -> bool:
+    """Return whether ``other`` would grant the same seats as the local server.
 
-    This rules out an unrelated server that has taken over a former server's address. ``other`` must
-    have a valid license for one of this server's features. It must also have this server's cluster
-    id, or belong to a triad whose license names this server.
+    This rules out an unrelated server that reuses a previous server's address. ``other`` must be
+    licensed for one of the local features, and must either share the cluster ID or be in a triad
+    that lists this server. The cluster ID is inconclusive for servers that may be licensed
+    separately (``only_as_triad``).
     """
-    if other.features is not None and {*other.features}.isdisjoint(own.features or ()):
+    if other.features is not None and {*other.features}.isdisjoint(local.features or ()):
         return False
-    is_same_cluster = bool(other.cluster) and other.cluster in {own.cluster, memory.cluster}
-    counts_alone = other.address not in memory.only_as_triad
-    return is_in_triad_with_local_server(memory, other) or (is_same_cluster and counts_alone)
+    is_same_cluster = bool(other.cluster) and other.cluster in {local.cluster, history.cluster}
+    is_cluster_id_conclusive = other.address not in history.only_as_triad
+    return is_in_triad_with_local_server(history, other) or (
+        is_same_cluster and is_cluster_id_conclusive
+    )
 
 
-def _serves(own: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]) -> bool:
+def _has_active_master(
+    local: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]
+) -> bool:
+    """Return whether ``other`` is granting seats, or follows a master that is."""
     if other.is_master:
         return True
-    # A standby names its master also while that one holds back, so the master's own answer counts.
-    if masters := [each for each in running if each.node == other.master]:
+    # A standby reports its master even if that master is blocked, so prefer the master's status.
+    if masters := [server for server in running if server.node == other.master]:
         return masters[0].is_master
-    # Former partners name this server as their master until its stale key in etcd expires.
-    return bool(other.master) and not matches_any_server(other.master, own.triad)
+    # Previous peers keep reporting this server as master until its stale etcd key expires.
+    return bool(other.master) and not matches_any_server(other.master, local.triad)
 
 
-def _may_start(own: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]) -> bool:
-    """Whether the former server ``other``, which has no master now, may soon have one.
+def _may_elect_master(
+    local: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]
+) -> bool:
+    """Return whether ``other``, which has no master now, may get one soon and cause split-brain.
 
-    ``own`` is this server's status. ``running`` has the statuses of all former servers that run and
-    are licensed for the same seats.
+    ``running`` lists all reachable servers from an earlier license for the same seats.
     """
     if len(other.triad) == 1:
-        # Two single servers that start at the same time would each find the other not serving.
-        # The alphabetical order breaks the tie. A triad goes before a single server.
-        goes_first = len(own.triad) == 1 and other.triad[0] < own.triad[0]
-        return own.node in other.defers_to and goes_first
-    # Just after a machine has stopped, the other two may lack their quorum for a few seconds.
+        # Two standalone servers that start together would each see the other as inactive, so break
+        # the tie alphabetically. A triad always has priority over a standalone server.
+        other_has_priority = len(local.triad) == 1 and other.triad[0] < local.triad[0]
+        return local.node in other.defers_to and other_has_priority
+    # Two running members can regain quorum, which they may lose briefly when the third stops.
     return other.quorum or any(
-        e.node != other.node and matches_any_server(e.node, other.triad) for e in running
+        server.node != other.node and matches_any_server(server.node, other.triad)
+        for server in running
     )
 
 
 class StartupGate:
-    """Decides from its former servers' status replies whether a server must hold back.
+    """Blocks a server from granting seats while a previous server may be granting them.
 
-    Times are seconds of `clock.elapsed_s`. ``memory`` is the state folder's record at the start.
+    Times are `clock.elapsed_s` values.
 
     Attributes:
-        others: The latest responses, grouped.
-        waits_for: The former servers for which it holds back; empty if it may grant seats.
-        gives_way_to: The names of the servers for which it would hold back if they served.
+        previous_servers: The latest probe responses, classified.
+        blocked_by: The previous servers being waited for; empty if this server may grant seats.
+        defers_to: The names of the servers that would block this one if they were serving.
     """
 
-    def __init__(self, memory: ServerHistory, started_at: float) -> None:
+    def __init__(self, history: ServerHistory, started_at: float) -> None:
         self.previous_servers = PreviousServerGroups()
         self.blocked_by: Sequence[ServerStatus] = ()
-        self.defers_to = sorted(memory.awaited)
-        self._awaited_at_start = memory.awaited
+        self.defers_to = sorted(history.awaited)
+        self._awaited_at_start = history.awaited
         self._started_at = started_at
-        self._served_at = LONG_AGO
-        self._is_free = False
+        self._master_seen_at = LONG_AGO
+        self._is_open = False
 
     def update(
-        self, own: ServerStatus, memory: ServerHistory, answers: Sequence[ServerStatus], now: float
+        self,
+        local: ServerStatus,
+        history: ServerHistory,
+        responses: Sequence[ServerStatus],
+        now: float,
     ) -> ServerHistory:
         """Set the attributes from the former servers' responses, and return the updated memory."""
-        running = classify_previous_servers(own, memory, answers).running
+        running = classify_previous_servers(local, history, responses).running
         left_triad = []
-        if len(own.triad) == 1 and now < self._started_at + NETWORK_STARTUP_GRACE_S:
-            recent = [each for each in running if each.address in self._awaited_at_start]
-            left_triad = [e for e in recent if len(e.triad) > 1 and _count_common(own, e)]
-        if any(each.is_master for each in left_triad):
-            memory = memory.with_awaited(self._awaited_at_start)
-        self.previous_servers = classify_previous_servers(own, memory, answers)
-        memory = memory.without_servers([each.address for each in self.previous_servers.rejoined])
-        self._wait(memory.awaited, now)
-        names = {e.node for e in running if e.address in memory.awaited or e in left_triad}
-        self.defers_to = sorted(names | memory.awaited)
-        return memory
+        if len(local.triad) == 1 and now < self._started_at + NETWORK_STARTUP_GRACE_S:
+            recent = [server for server in running if server.address in self._awaited_at_start]
+            left_triad = [
+                server
+                for server in recent
+                if len(server.triad) > 1 and _count_shared_servers(local, server)
+            ]
+        if any(server.is_master for server in left_triad):
+            history = history.with_awaited(self._awaited_at_start)
+        self.previous_servers = classify_previous_servers(local, history, responses)
+        history = history.without_servers(
+            [server.address for server in self.previous_servers.rejoined]
+        )
+        self._update_blockers(history.awaited, now)
+        names = {
+            server.node
+            for server in running
+            if server.address in history.awaited or server in left_triad
+        }
+        self.defers_to = sorted(names | history.awaited)
+        return history
 
-    def _wait(self, awaited: Collection[str], now: float) -> None:
-        others = self.previous_servers
-        if others.blocking:
-            self._served_at = now
-            self.blocked_by = others.blocking
-        elif now >= self._served_at + RESTART_GRACE_S:
-            # Servers whose etcd is gone for good never elect a master, so this wait must end. Only
-            # a master renews it.
-            since = max(self._started_at, self._served_at)
-            electing = [e for e in others.starting if now < since + e.failover_s + ELECTION_GRACE_S]
-            self.blocked_by = () if self._is_free else electing
-        self.blocked_by = [each for each in self.blocked_by if each.address in awaited]
-        self._is_free = not self.blocked_by
+    def _update_blockers(self, awaited: Collection[str], now: float) -> None:
+        """Update which of the ``awaited`` servers keep this one from serving, to avoid split-brain.
+
+        A server with an active master blocks until `RESTART_GRACE_S` after it was last seen. A
+        pending election can keep the gate closed, but cannot close it once it is open.
+        """
+        previous = self.previous_servers
+        if previous.blocking:
+            self._master_seen_at = now
+            self.blocked_by = previous.blocking
+        elif now >= self._master_seen_at + RESTART_GRACE_S:
+            # Limit the wait, because servers that have lost their etcd never elect a master.
+            waiting_since = max(self._started_at, self._master_seen_at)
+            electing = [
+                server
+                for server in previous.starting
+                if now < waiting_since + server.failover_s + ELECTION_GRACE_S
+            ]
+            self.blocked_by = () if self._is_open else electing
+        self.blocked_by = [server for server in self.blocked_by if server.address in awaited]
+        self._is_open = not self.blocked_by

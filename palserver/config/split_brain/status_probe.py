@@ -1,6 +1,6 @@
-"""Ask another server for its status over HTTP.
+"""Query another server's status over HTTP.
 
-Its TLS certificate is not checked, and no access key is sent.
+Its TLS certificate is not verified, and no access key is sent.
 """
 
 from __future__ import annotations
@@ -34,101 +34,97 @@ PROBE_ERRORS = (
     *(httpx.HTTPError, httpx.InvalidURL, OSError, LicenseFileError),
     *(ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError),
 )
-"""What a request raises if nobody answers, or if the answer is not that of a license server."""
+"""The errors raised if a probe gets no response, or one that is not from a license server."""
 
-# With `CLIENT_HEADER`, a server answers under any host name. With a nonce, a server that signs its
+# With `CLIENT_HEADER`, a server accepts any host name. With a nonce, a server that signs its
 # responses includes its license.
 _HEADERS = {CLIENT_HEADER: b"1", b"accept-encoding": b"identity", b"nonce": b"0"}
 
 
 async def probe_servers(addresses: Iterable[str], *, has_tls: bool) -> list[ServerStatus]:
-    """Ask the servers at ``addresses`` for their status, all at once, and return their answers.
+    """Query the status of several servers concurrently, omitting those that fail or time out.
 
-    An address is ``port@host``, or ``@host`` to try all default ports. ``has_tls`` says whether
-    HTTPS is tried before HTTP. A server that does not answer within `PROBE_TIMEOUT_S` seconds is left out.
+    An address is ``port@host``, or ``@host`` to try all default ports. If ``has_tls`` is true,
+    HTTPS is tried before HTTP.
     """
     async with asyncio.TaskGroup() as group:
         tasks = [
-            group.create_task(_ask(address, str(port), has_tls=has_tls))
+            group.create_task(_probe_server(address, str(port), has_tls=has_tls))
             for address in addresses
             for port in (DEFAULT_PORTS if address[:1] == "@" else [address.partition("@")[0]])
         ]
     return [status for task in tasks if (status := task.result())]
 
 
-async def _ask(address: str, port: str, *, has_tls: bool) -> ServerStatus | None:
+async def _probe_server(address: str, port: str, *, has_tls: bool) -> ServerStatus | None:
+    """Fetch a server's status and, if available, its licensed features. Return None on failure."""
     status = None
     with suppress(*PROBE_ERRORS):
         async with asyncio.timeout(PROBE_TIMEOUT_S):
             host = address.partition("@")[2].strip("[]")
-            url, reply = await fetch_status(host, int(port), has_tls=has_tls)
-            status = parse_status(address, reply)
+            url, response = await fetch_status(host, int(port), has_tls=has_tls)
+            status = parse_status(address, response)
             metrics = (await fetch_unverified(url, "/metrics")).decode()
             status = replace(status, features=parse_unexpired_features(metrics, clock.wall_s()))
     return status
 
 
-def parse_status(address: str, reply: Mapping[str, Any]) -> ServerStatus:
-    """Parse the JSON status ``reply`` of the server at ``address``, which may run any release.
+def parse_status(address: str, response: Mapping[str, Any]) -> ServerStatus:
+    """Parse the untrusted JSON status of the server at ``address``, which may run any release.
 
-    Raises one of the exceptions in `PROBE_ERRORS` if the reply is not a license server's status.
+    Raises one of `PROBE_ERRORS` if the response is not a license server's status.
     """
 
-    def name(text: str) -> str:
+    def sanitize(text: str) -> str:
         return escape_unprintable(text.lower(), limit=300)
 
-    node = name(reply["node"])
-    triad = [name(each) for each in reply["triad"]]
-    master = triad[ROLES.index(reply["master"])] if reply["master"] else ""
-    hostid, key = _read_identity(reply) if len(triad) == 1 else ("", "")
+    node = sanitize(response["node"])
+    triad = [sanitize(name) for name in response["triad"]]
+    master = triad[ROLES.index(response["master"])] if response["master"] else ""
+    hostid, key = _parse_identity(response) if len(triad) == 1 else ("", "")
     return ServerStatus(
         address=address,
         node=node,
-        incarnation=int(reply["incarnation"]),
+        incarnation=int(response["incarnation"]),
         triad=triad,
-        cluster=str(reply["cluster"]),
-        term=int(reply["term"]),
-        master=node if reply["state"] == "master" else master,
-        quorum=bool(reply["quorum"]),
-        failover_s=min(MAX_FAILOVER_S, float(reply["failover_s"])),
-        defers_to=[name(each) for each in reply.get("gives_way_to", ())],
+        cluster=str(response["cluster"]),
+        term=int(response["term"]),
+        master=node if response["state"] == "master" else master,
+        quorum=bool(response["quorum"]),
+        failover_s=min(MAX_FAILOVER_S, float(response["failover_s"])),
+        defers_to=[sanitize(name) for name in response.get("gives_way_to", ())],
         hostid=hostid,
         key=key,
     )
 
 
-def _read_identity(reply: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the host ID and the key on a single server's SERVER line; each is empty if unknown.
+def _parse_identity(response: Mapping[str, Any]) -> tuple[str, str]:
+    """Extract a standalone server's host ID and public key from its status; "" where unknown.
 
-    A server of any release that signs its responses sends that line first in ``license``. Others
-    report their host ID since 0.7.0.
+    Servers that sign responses include their license, whose first line has both values. Other
+    servers report only ``hostid``, and only from release 0.7.0 on.
     """
     line = escape_unprintable(
-        reply.get("license", "").partition("\n")[0], limit=MAX_SERVER_LINE_LENGTH
+        response.get("license", "").partition("\n")[0], limit=MAX_SERVER_LINE_LENGTH
     )
     servers = read_license_file(line.encode()).servers if line else ()
     if servers:
         return servers[0].hostid, servers[0].key or ""
-    return escape_unprintable(reply.get("hostid", ""), limit=MAX_SERVER_LINE_LENGTH), ""
+    return escape_unprintable(response.get("hostid", ""), limit=MAX_SERVER_LINE_LENGTH), ""
 
 
 def parse_unexpired_features(metrics: str, wall_s: float) -> set[str] | None:
-    """Return the features whose license has not ended, from the text of a server's metrics.
-
-    The result is None if the metrics have no end dates.
-    """
+    """Return the unexpired features in a server's metrics, or None if they have no expiry dates."""
     for family in text_string_to_metric_families(metrics):
         if family.name == "palserver_license_expiry_timestamp_seconds":
-            return {each.labels["feature"] for each in family.samples if each.value > wall_s}
+            return {sample.labels["feature"] for sample in family.samples if sample.value > wall_s}
     return None
 
 
 async def fetch_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.URL, Any]:
-    """Ask a server for its status, and return the URL that has answered and the JSON reply.
+    """Fetch a server's status, and return the base URL that worked and the parsed JSON.
 
-    Raises one of the exceptions in `PROBE_ERRORS` if no license server answers.
-
-    Both HTTP and HTTPS are tried; ``has_tls`` says which comes first.
+    Both schemes are tried, HTTPS first if ``has_tls`` is true. Raises one of `PROBE_ERRORS`.
     """
     url = httpx.URL(scheme="https" if has_tls else "http", host=host, port=port)
     try:
@@ -139,9 +135,9 @@ async def fetch_status(host: str, port: int, *, has_tls: bool) -> tuple[httpx.UR
 
 
 async def fetch_unverified(url: httpx.URL, path: str) -> bytearray:
-    """GET ``path`` from the server at ``url``, without checking its certificate.
+    """GET ``path`` for a status probe, and return the size-limited response body.
 
-    Returns the body of the reply. Any failure raises one of the exceptions in `PROBE_ERRORS`.
+    No credentials are sent, and the certificate is not verified. Raises one of `PROBE_ERRORS`.
     """
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname = False
@@ -151,8 +147,8 @@ async def fetch_unverified(url: httpx.URL, path: str) -> bytearray:
         http.stream("GET", url.join(path), headers=_HEADERS) as response,
     ):
         content = bytearray()
-        async for part in response.raise_for_status().aiter_raw():
-            content += part
+        async for chunk in response.raise_for_status().aiter_raw():
+            content += chunk
             if len(content) > MAX_RESPONSE_BYTES:
-                raise ValueError("the answer is too long")
+                raise ValueError("the response is too large")
     return content
