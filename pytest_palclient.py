@@ -92,8 +92,10 @@ def _own_state(
 ) -> Iterator[None]:
     """Give the test and its subprocesses an empty state directory, unless it has set its own."""
     with pytest.MonkeyPatch.context() as patch:
-        if _get_state_location() == vars(request.config)["fakeserver_state"]:
+        location_at_startup = vars(request.config)["fakeserver_state"]
+        if _get_state_location() == location_at_startup:
             directory = str(tmp_path_factory.mktemp("state"))
+            # Restore it again after all teardown, in case ``monkeypatch`` reinstates our value.
             restore = partial(_restore_state, directory, os.environ.get(STATE_VARIABLE))
             vars(request.node)["fakeserver_restore"] = restore
             patch.setenv(STATE_VARIABLE, directory)
@@ -212,7 +214,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
             pluginmanager.set_blocked(name)
     help_text = (
         "the triad fixture's heartbeat interval in seconds (default: 0.1); the TTL and the"
-        " default waits scale with it. Raise it on shared CI runners."
+        " default timeouts scale with it. Raise it on shared CI runners."
     )
     parser.getgroup("palclient").addoption("--triad-heartbeat", metavar="SECONDS", help=help_text)
     # Native TOML (pytest 9) accepts a number only for the type float, which old versions lack.
@@ -267,11 +269,16 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, Any, None]:
-    """Add the triad's journal, and any stall of the machine, to the report of a failed test."""
+    """Help debug a failed test by attaching the cluster's event log and any machine stall.
+
+    After teardown, also restore the environment variables that the fixtures changed.
+    """
     outcome = yield
     report = outcome.get_result()
     triad: Any = getattr(item, "funcargs", {}).get("triad")
-    if report.failed and call.when == "call" and type(triad).__module__ == "fakeserver.triad":
+    # The project may have an unrelated fixture with the same name.
+    is_our_fixture = type(triad).__module__ == "fakeserver.triad"
+    if report.failed and call.when == "call" and is_our_fixture:
         from fakeserver.fixtures.failure_report import format_journal
 
         report.sections.append(("Journal of the triad", format_journal(triad)))

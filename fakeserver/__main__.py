@@ -52,12 +52,10 @@ def _print_warnings(options: argparse.Namespace) -> None:
     if options.license or options.options:
         from fakeserver.backends.triad_config import format_loopback_notice, list_file_warnings
 
-        if (
-            options.license
-            and not options.listen
-            and (notice := format_loopback_notice(options.license))
-        ):
-            print(notice, file=sys.stderr)
+        if options.license and not options.listen:
+            notice = format_loopback_notice(options.license)
+            if notice:
+                print(notice, file=sys.stderr)
         for warning in list_file_warnings(options.options, options.license):
             print(warning, file=sys.stderr)
 
@@ -118,18 +116,16 @@ def _build_node_settings(
     from fakeserver.runtime.authentication import check_certificate
 
     addresses = tuple((host, port or 0) for host, port in config.addresses)
-    cluster_id, state_dir = _resolve_cluster_and_state_dir(
-        options, list(map(format_server_name, addresses)), role
-    )
+    server_names = [format_server_name(address) for address in addresses]
+    cluster_id, state_dir = _resolve_cluster_and_state_dir(options, server_names, role)
     settings = config.build_node_settings(
         role=role, triad=addresses, cluster=cluster_id, folder=str(state_dir)
     )
     credentials = build_node_credentials(options.tls_cert, options.tls_key, options.tls_ca)
     if options.server_key is not None:
         credentials = with_server_key(credentials, options.server_key, options.license)
-    settings = replace(
-        settings, credentials=replace(credentials, access_key=options.access_key or "")
-    )
+    credentials = replace(credentials, access_key=options.access_key or "")
+    settings = replace(settings, credentials=credentials)
     check_certificate(settings)
     return settings
 
@@ -153,7 +149,8 @@ def _resolve_cluster_and_state_dir(
         license_file = str(Path(options.license).absolute()) if options.listen else None
         state_dir = find_state_dir(state_dir, local_name, server_names, license_file)
         record_servers(state_dir, local_name, server_names)
-    return options.cluster or read_cluster_id(state_dir) or initial_id, state_dir
+    cluster_id = options.cluster or read_cluster_id(state_dir) or initial_id
+    return cluster_id, state_dir
 
 
 def _parse_triad_flag(servername: str) -> dict[str, list[Any]]:

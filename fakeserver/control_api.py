@@ -260,9 +260,8 @@ class ControlRequestHandler(BaseHTTPRequestHandler):
                 self._stream_events()
             else:
                 path, _, query = self.path.partition("?")
-                response = self._actions.answer(
-                    self.command, path, {**_read_json_body(self), **dict(parse_qsl(query))}
-                )
+                params = {**_read_json_body(self), **dict(parse_qsl(query))}
+                response = self._actions.answer(self.command, path, params)
                 self._respond(200, "application/json", _encode_json(response))
         except ControlRefused as error:
             self.close_connection = True  # The request body may still be unread.

@@ -157,7 +157,7 @@ class FakeNode(FaultMethods):
     def inside(self, path: str, *, as_owner: bool = False) -> dict[str, Any] | None:
         """Like ``get``, but bypass faults. Return None while the node is down or frozen.
 
-        The response includes checkout IDs, which are hidden from clients.
+        With ``as_owner``, the response always includes checkout IDs, which are hidden from clients.
         """
         return self.looking_inside(path, as_owner=as_owner)()
 
@@ -230,8 +230,7 @@ class FakeNode(FaultMethods):
 
         Blocks until the node responds, although it may not be serving yet.
 
-        Faults stay active, except for ``lose_reply`` and ``fail_at``, which are cleared once they
-        have triggered.
+        Faults stay active, except for ``lose_reply`` and ``fail_at``, which are cleared.
         """
         if self._process.is_paused:
             self.kill()
@@ -287,10 +286,13 @@ class FakeNode(FaultMethods):
 
     def add(self, new: Fault) -> None:
         """Inject a fault, replacing any active fault of the same kind."""
+        new = catalog.with_default_id(new, str(uuid.uuid4()))
         # Validate the settings by converting the fault to JSON and back.
-        new = catalog.from_json(to_json(catalog.with_default_id(new, str(uuid.uuid4()))))
+        new = catalog.from_json(to_json(new))
+        # Some faults need a bad license or certificate, which the node cannot sign itself.
         self._credentials.issue_for_fault(self._process.settings, new.behavior())
-        previous_faults, self._faults = self._faults, catalog.with_fault(self._faults, new)
+        previous_faults = self._faults
+        self._faults = catalog.with_fault(previous_faults, new)
         try:
             # A stopped or frozen node receives its faults when it runs again.
             if self._process.is_running and not self._process.is_paused:

@@ -43,10 +43,12 @@ class LocalLicenses:
         publisher: SigningKey | None = None,
     ) -> None:
         """Set up a test signing key, and ``patch`` the client's clock for `move_clock`."""
-        self.path, self.trial_path = folder / "license.lic", folder / "trial.lic"
+        self.path = folder / "license.lic"
+        self.trial_path = folder / "trial.lic"
         self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
-        self._clock_offset_s, real_clock = 0.0, wall_clock.read_clock
+        self._clock_offset_s = 0.0
+        real_clock = wall_clock.read_clock
         patch(wall_clock, "read_clock", lambda: real_clock() + self._clock_offset_s)
 
     @property
@@ -111,15 +113,15 @@ def _fast_forward_lease(session: ClusterSession, lease: OfflineLease, seconds: f
     Leases expire by the monotonic clock, so patching the date alone would not affect them.
     """
     record = lease.record
-    if record.grant.is_local and record.reacquire and not record.is_valid(monotonic() + seconds):
+    can_switch_license = record.grant.is_local and record.reacquire
+    if can_switch_license and not record.is_valid(monotonic() + seconds):
         # Just before a node-locked license expires, a real client looks for another license.
         with suppress(PalError):
-            refresher = LicenseSourceRefresher(
-                record, CheckoutTimeouts(timeout_s=SOURCE_SWITCH_TIMEOUT_S), None
-            )
+            timeouts = CheckoutTimeouts(timeout_s=SOURCE_SWITCH_TIMEOUT_S)
+            refresher = LicenseSourceRefresher(record, timeouts, None)
             run(refresher.flow(), session.transport)
     with session.leases.lock:
         if session.leases.get_offline_lease(record.id) is lease:  # It has not switched licenses.
             session.leases.shorten(record, seconds)
     session.leases.update_states(monotonic())
-    session.leases.wake()
+    session.leases.wake()  # Let the background task see the new expiry time.

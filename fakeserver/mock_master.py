@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NoReturn
 
 import httpx
@@ -33,6 +33,7 @@ from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import extract_node_info
 from fakeserver.node.node import NodeStateMachine
 from palclient.formats.servername import parse_servername
+from palclient.models import Endpoint
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
@@ -75,25 +76,24 @@ def answer(
 
     def respond(request: httpx.Request) -> httpx.Response:
         """Route a mocked request to the node at its URL, which defaults to the master."""
-        host, port = request.url.host, request.url.port
-        target = next(
-            (
-                role
-                for role, endpoint in standbys
-                if (endpoint.host.lower(), endpoint.port or port) == (host, port)
-            ),
-            Role.PRIMARY,
-        )
+        target = _find_role(request.url, standbys)
         responses: list[codec.Reply] = []
         with lock:
             http_servers[target].handle_request(_convert_request(request), responses.append)
         [response] = responses
         content = b"" if request.method == "HEAD" else response.body
-        return _get_response_class(request)(
-            response.status, headers=response.headers, content=content
-        )
+        response_class = _get_response_class(request)
+        return response_class(response.status, headers=response.headers, content=content)
 
     return respond
+
+
+def _find_role(url: httpx.URL, standbys: Iterable[tuple[Role, Endpoint]]) -> Role:
+    """Return the role of the standby at ``url``, or the primary for any other address."""
+    for role, endpoint in standbys:
+        if endpoint.host.lower() == url.host and (endpoint.port or url.port) == url.port:
+            return role
+    return Role.PRIMARY
 
 
 class _InMemoryTriad:
@@ -179,7 +179,7 @@ def _convert_request(request: httpx.Request) -> HttpRequest:
         method=request.method,
         path=decode_target(request.url.raw_path),
         # Drop the Host header, so that any host name is accepted.
-        headers=tuple(field for field in headers if field[0] != b"host"),
+        headers=tuple((name, value) for name, value in headers if name != b"host"),
         body=request.read(),
     )
 

@@ -350,7 +350,8 @@ class FakeTriad:
 
     def write_license(self, path: str | os.PathLike[str]) -> Path:
         """Write a license file for this triad, with three SERVER lines and signed features."""
-        license_path, text = Path(path), self._config.license_text
+        license_path = Path(path)
+        text = self._config.license_text
         if text is None:
             from fakeserver.model.license_files import generate_license
 
@@ -406,13 +407,17 @@ class FakeTriad:
 
     def _find_stable_master(self) -> FakeNode | None:
         """Return the master if every other responsive node is its standby in the same term."""
-        requests = [(node, node.looking_inside("/v1/status")) for node in self.nodes]
-        statuses = {node: status for node, find in requests if "state" in (status := find() or {})}
+        # Start all status requests before waiting for any of the responses.
+        pending = {node: node.looking_inside("/v1/status") for node in self.nodes}
+        responses = {node: wait() or {} for node, wait in pending.items()}
+        statuses = {node: body for node, body in responses.items() if "state" in body}
         masters = [node for node, status in statuses.items() if is_serving(status)]
-        others = [status for node, status in statuses.items() if node not in masters]
-        is_followed = all(each["state"] == "standby" and each["master"] for each in others)
+        peers = [status for node, status in statuses.items() if node not in masters]
+        peers_follow_master = all(peer["state"] == "standby" and peer["master"] for peer in peers)
         terms = {status["term"] for status in statuses.values()}
-        return masters[0] if len(masters) == len(terms) == 1 and is_followed else None
+        if len(masters) == 1 and len(terms) == 1 and peers_follow_master:
+            return masters[0]
+        return None
 
     def _format_node_states(self) -> str:
         states = [(node, node.last_words and f" ({node.last_words})") for node in self.nodes]

@@ -145,11 +145,20 @@ def build_node_credentials(certificate: str, key_file: str, ca_file: str) -> Nod
         ValueError: TLS is only partially configured.
         FakeTriadError: See ``load_shared_secret``.
     """
-    if not (certificate and ca_file) and (certificate or key_file or ca_file):
+    uses_tls = certificate or key_file or ca_file
+    if uses_tls and not (certificate and ca_file):
         raise ValueError("--tls-cert and --tls-ca must be given together.")
-    secret = load_shared_secret() if not ca_file or os.environ.get(SECRET_VARIABLE) else ""
-    paths = [path and str(Path(path).absolute()) for path in (certificate, key_file, ca_file)]
-    return NodeCredentials(secret=secret, certificate=paths[0], key_file=paths[1], ca_file=paths[2])
+    uses_secret = not uses_tls or os.environ.get(SECRET_VARIABLE)
+    return NodeCredentials(
+        secret=load_shared_secret() if uses_secret else "",
+        certificate=_absolute_or_empty(certificate),
+        key_file=_absolute_or_empty(key_file),
+        ca_file=_absolute_or_empty(ca_file),
+    )
+
+
+def _absolute_or_empty(path: str) -> str:
+    return path and str(Path(path).absolute())
 
 
 def with_server_key(
@@ -208,7 +217,8 @@ def _generate_signing_keys(
     from palclient.licenses.file.signing import new_key
     from palserver.licensing.rules.pool_lines import build_pool_lines
 
-    publisher_key, node_keys = new_key(), [new_key() for _ in Role]
+    publisher_key = new_key()
+    node_keys = [new_key() for _ in Role]
     server_lines = [
         f"SERVER {role} ID={number} KEY={key.public.hex()}"
         for number, (role, key) in enumerate(zip(Role, node_keys, strict=True), start=1)

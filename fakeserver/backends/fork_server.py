@@ -44,18 +44,13 @@ class ForkServer:
         self._lock = threading.Lock()
         self._control, child_socket = socket.socketpair()
         self._control.settimeout(RESPONSE_TIMEOUT_S)
-        command = [
-            python,
-            "-c",
-            BOOTSTRAP_CODE.format(path=module_search_path(), owner=os.getpid()),
-        ]
-        nothing = subprocess.DEVNULL
+        code = BOOTSTRAP_CODE.format(path=module_search_path(), owner=os.getpid())
         try:
             self._process = subprocess.Popen(
-                command,
+                [python, "-c", code],
                 stdin=child_socket.fileno(),
-                stdout=nothing,
-                stderr=nothing,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
                 cwd="/",
                 env=build_node_environment(),
                 start_new_session=True,
@@ -147,9 +142,9 @@ class ForkedProcess:
         with self._lock:
             if self.returncode is None and self._wait_for_exit(0):
                 try:
-                    self.returncode = int(
-                        self._server.request({"do": "reap", "pid": self.pid})["code"]
-                    )
+                    # Only the parent, which is the fork server, can collect the exit code.
+                    response = self._server.request({"do": "reap", "pid": self.pid})
+                    self.returncode = int(response["code"])
                 except ForkServerError:
                     self.returncode = KILLED_EXIT_CODE
             return self.returncode

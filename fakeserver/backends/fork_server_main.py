@@ -45,17 +45,16 @@ if sys.platform == "linux":
             return  # The parent has already exited, and its PID may have been reused.
         # If we inherited SIG_IGN for SIGCHLD, our children's exit codes would be lost.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        load_prctl()
+        load_prctl()  # Load it once here, rather than in every child.
         gc.collect()
         gc.freeze()  # Keeps the children's garbage collection from copying shared memory pages.
         while (request := _read_request(control, parent_pidfd)) is not None:
             message, descriptors = request
             try:
-                response = (
-                    _fork(descriptors, [control.fileno(), parent_pidfd])
-                    if message["do"] == "fork"
-                    else _wait_for_child(message)
-                )
+                if message["do"] == "fork":
+                    response = _fork(descriptors, [control.fileno(), parent_pidfd])
+                else:
+                    response = _wait_for_child(message)
             except OSError as error:
                 # Out of memory, or an unknown child. The client handles the error.
                 response = {"error": str(error)}
@@ -65,7 +64,8 @@ if sys.platform == "linux":
         control: socket.socket, parent_pidfd: int
     ) -> tuple[dict[str, Any], list[int]] | None:
         """Read a JSON line and the file descriptors sent with it; None if the parent is gone."""
-        line, descriptors = b"", list[int]()
+        line = b""
+        descriptors: list[int] = []
         while not line.endswith(b"\n"):
             readable, _, _ = select.select([control.fileno(), parent_pidfd], [], [])
             if parent_pidfd in readable:

@@ -99,7 +99,8 @@ class InProcessNode:
 
     def send(self, name: str, /, **arguments: object) -> int:
         """Queue a command for the node without waiting. Return the ID to pass to ``receive``."""
-        runner, command_id = self._require_runner(), next(self._command_ids)
+        runner = self._require_runner()
+        command_id = next(self._command_ids)
         if runner.commands is None:
             raise node_error(self.settings, "is down.")
         if runner.exited.is_set:
@@ -265,10 +266,13 @@ class InProcessNodeRunner:
     ) -> None:
         """Pass a command's result or exception to the waiting thread."""
         self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
+        if task.cancelled():
+            response.set(None)
+            return
+        error = task.exception()
         if isinstance(error, OSError):
-            error = ValueError(str(error))
-        response.set(None if task.cancelled() else error or task.result())
+            error = ValueError(str(error))  # For consistency with SubprocessNode.
+        response.set(error or task.result())
 
     def _abort_node(self) -> None:
         if self.commands is not None:

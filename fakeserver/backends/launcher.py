@@ -63,7 +63,7 @@ class TriadLauncher:
             stored_ids = (read_cluster_id(self.state_dir / role) for role in ROLES)
             shared_settings = {
                 "triad": tuple(port.address for port in ports),
-                "cluster": next((each for each in stored_ids if each), None) or uuid.uuid4().hex,
+                "cluster": next(filter(None, stored_ids), None) or uuid.uuid4().hex,
                 "is_persistent": state_dir is not None,
             }
             hosts = [port.address[0] for port in ports]
@@ -96,7 +96,8 @@ class TriadLauncher:
         # Without a fork server, startup is slow enough that the other two nodes could elect a
         # master before the first one is up. So start that node ahead of them.
         starts_slowly = nodes and not nodes[0].is_in_process and shared_fork_server() is None
-        for group in (nodes[:1], nodes[1:]) if starts_slowly else (nodes,):
+        groups = [nodes[:1], nodes[1:]] if starts_slowly else [nodes]
+        for group in groups:
             for node in group:
                 node.launch()
             for node in group:
@@ -111,36 +112,42 @@ class TriadLauncher:
         Returns:
             A timestamp that separates the events before the reset from those after it.
         """
-        stopped = [each.settings.role for each in self.processes if not each.is_running]
+        stopped = [process.settings.role for process in self.processes if not process.is_running]
         self.start([role for role in stopped if role in roles])
         running = [process for process in self.processes if process.is_running]
         down = [process for process in self.processes if process not in running]
         # Suspend all nodes before resetting any, or the old master could replicate its old data.
-        terms = [
-            each["term"] for each in _execute_all([(process, "suspend", {}) for process in running])
-        ]
+        responses = _execute_all([(process, "suspend", {}) for process in running])
+        terms = [response["term"] for response in responses]
         reset_at_s = now_s()
         term = max([0, *terms, *map(_read_stored_term, down)]) + 1
         for process in down:
             _reset_stored_state(process.settings, term)
-        primary = [process for process in running if process.settings.role == "primary"]
-        # The secondary votes later, so that the primary is elected, as on a first start (T3).
-        delay_s = {"secondary": self.processes[0].settings.heartbeat_s if primary else 0.0}
-        resets = [
-            (each, "reset", {"term": term, "vote_delay_s": delay_s.get(each.settings.role, 0.0)})
-            for each in running
-        ]
-        # The primary is reset last, so that the others can answer it. Nodes inside this process
-        # execute the command before they read any message.
-        if primary and not primary[0].is_in_process:
-            _execute_all(resets[1:])
-            del resets[1:]
-        settle = [(process, "settle", {"limit_s": SETTLE_TIMEOUT_S}) for process in running]
-        # These can be sent together, because each node executes its commands in order.
-        answers = _execute_all([*resets, *(settle if len(running) >= QUORUM else ())])
-        if not all(answer.get("settled", True) for answer in answers):
-            raise FakeTriadError(f"No master was elected within {SETTLE_TIMEOUT_S:g} s of a reset.")
+        self._restart_election(running, term)
         return reset_at_s
+
+    def _restart_election(self, nodes: Sequence[NodeBackend], term: int) -> None:
+        """Reset the suspended ``nodes`` to ``term``, and wait for a master if they have a quorum.
+
+        The primary should win, as it does on a first start, so the secondary's vote is delayed.
+        """
+        primary = next((node for node in nodes if node.settings.role == "primary"), None)
+        delays_s = {"secondary": primary.settings.heartbeat_s if primary else 0.0}
+        commands = [
+            (node, "reset", {"term": term, "vote_delay_s": delays_s.get(node.settings.role, 0.0)})
+            for node in nodes
+        ]
+        # Reset the primary last, so that its peers are ready to vote. In-process nodes do not need
+        # this, because they execute commands before reading any messages.
+        if primary and not primary.is_in_process:
+            primary_command, *peer_commands = commands
+            _execute_all(peer_commands)
+            commands = [primary_command]
+        if len(nodes) >= QUORUM:
+            # "settle" waits for the election. Nodes execute commands in order, so send it now.
+            commands += [(node, "settle", {"limit_s": SETTLE_TIMEOUT_S}) for node in nodes]
+        if not all(response.get("settled", True) for response in _execute_all(commands)):
+            raise FakeTriadError(f"No master was elected within {SETTLE_TIMEOUT_S:g} s of a reset.")
 
     def wait_settled(self, timeout_s: float) -> bool:
         """Wait for every running node to become master or standby. Return False on timeout."""

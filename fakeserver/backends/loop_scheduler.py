@@ -49,7 +49,8 @@ class OneShotEvent:
     def set(self, value: object = None) -> None:
         """Set the event. Later calls have no effect."""
         if not self.is_set:
-            self.value, self.is_set = value, True
+            self.value = value
+            self.is_set = True
             self._locked_until_set.release()
 
     def wait(self, timeout_s: float) -> bool:
@@ -149,13 +150,15 @@ class ScheduledLoop:
 
     def resume(self) -> None:
         """Resume the loop, and schedule a step immediately."""
-        self.is_suspended, self.next_step_s = False, 0.0
+        self.is_suspended = False
+        self.next_step_s = 0.0
 
     def close(self) -> None:
         """Close the loop and call ``on_exit``."""
         task = self._task
-        has_result = task is not None and task.done() and not task.cancelled()
-        error = task.exception() if task is not None and has_result else None
+        error = None
+        if task is not None and task.done() and not task.cancelled():
+            error = task.exception()
         self._runner.close()
         self._on_exit(error if isinstance(error, Exception) else None)
 
@@ -237,18 +240,17 @@ class LoopScheduler:
         """Wait for I/O or a timer, then run one iteration of each event loop that has work."""
         active = [scheduled for scheduled in self._loops if not scheduled.is_suspended]
         due_s = min((scheduled.next_step_s for scheduled in active), default=NEVER)
-        loops_with_io = self._wait_for_io(
-            active, None if due_s == NEVER else max(due_s - now_s(), 0.0)
-        )
+        timeout_s = None if due_s == NEVER else max(due_s - now_s(), 0.0)
+        loops_with_io = self._wait_for_io(active, timeout_s)
         self._run_callbacks()
         for scheduled in active:
-            if (
-                not scheduled.is_suspended
-                and (scheduled in loops_with_io or scheduled.next_step_s <= now_s())
-                and not scheduled.step()
-            ):
-                self._loops.remove(scheduled)
-                scheduled.close()
+            if scheduled.is_suspended:  # A callback has just suspended it.
+                continue
+            if scheduled in loops_with_io or scheduled.next_step_s <= now_s():
+                is_running = scheduled.step()
+                if not is_running:
+                    self._loops.remove(scheduled)
+                    scheduled.close()
 
     def _run_callbacks(self) -> None:
         while self._callbacks:

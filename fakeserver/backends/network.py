@@ -47,11 +47,9 @@ class ResolvedServerHost:
 
     def bind(self) -> socket.socket:
         """Bind the SERVER line's port, or a default port if it has none. Raises FakeTriadError."""
-        return (
-            bind_default_port(self.local_address)
-            if self.port is None
-            else bind_socket(self.local_address, self.port)
-        )
+        if self.port is None:
+            return bind_default_port(self.local_address)
+        return bind_socket(self.local_address, self.port)
 
 
 def require_shared_secret() -> None:
@@ -67,10 +65,8 @@ def require_shared_secret() -> None:
 
 def list_local_hostids(overrides: Sequence[str]) -> tuple[str, ...]:
     """Return this machine's host IDs. Any ``overrides`` replace its Ethernet addresses."""
-    return (
-        *(overrides or [machine_id.hostid for machine_id in machine_ids()]),
-        f"HOSTNAME={socket.gethostname()}",
-    )
+    hostids = overrides or [machine_id.hostid for machine_id in machine_ids()]
+    return (*hostids, f"HOSTNAME={socket.gethostname()}")
 
 
 def find_local_host(

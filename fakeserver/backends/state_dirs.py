@@ -31,7 +31,8 @@ def find_state_dir(
         with suppress(OSError, ValueError, TypeError):
             if (state_dir / SERVERS_FILE).exists():
                 stored_node, *stored_servers = (state_dir / SERVERS_FILE).read_text("utf-8").split()
-                if stored_node == node and len({*stored_servers} & {*servers}) >= 2:
+                common_servers = set(stored_servers) & set(servers)
+                if stored_node == node and len(common_servers) >= 2:
                     return state_dir
             elif (
                 license_file

@@ -224,9 +224,8 @@ class SubprocessNode:
                 self._responses[response["number"]] = response
             response = self._responses.pop(command_id)
         if "error" in response:
-            raise (NotImplementedError if response["is_unsupported"] else ValueError)(
-                response["error"]
-            )
+            error_class = NotImplementedError if response["is_unsupported"] else ValueError
+            raise error_class(response["error"])
         return dict(response)
 
     def _read_line(self, deadline: float) -> bytes:

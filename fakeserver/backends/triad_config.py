@@ -100,11 +100,10 @@ def build_triad_config(options: TriadOptions) -> TriadConfig:
         raise ValueError(
             f"grants must be one of {', '.join(GRANT_MODES)}, got {options.grants!r:.60}."
         )
-    config = (
-        _config_from_arguments(options)
-        if options.license_file is None
-        else _config_from_license(options, options.license_file)
-    )
+    if options.license_file is None:
+        config = _config_from_arguments(options)
+    else:
+        config = _config_from_license(options, options.license_file)
     interval_s = max(config.interval_s, 1.0)  # HEARTBEAT_INTERVAL=0 is treated as 1 (T10).
     # heartbeat_s represents the default interval of 20 s, so scale it to the actual interval.
     heartbeat_s *= interval_s / DEFAULT_HEARTBEAT_INTERVAL_S
@@ -263,13 +262,15 @@ def _choose_addresses(servers: Sequence[ServerLine], options: TriadOptions) -> l
 
 
 def format_loopback_notice(license_file: str) -> str:
-    """Tell the user which hosts are mapped to loopback addresses. Empty if there are none."""
+    """Return a notice listing the license's hosts that are mapped to loopback addresses, if any."""
     servers = read_triad_license(license_file).servers
     hosts = dict(zip([server.host for server in servers], _map_to_loopback(servers), strict=True))
     remapped = ", ".join(
         f"{host} on {address}" for host, address in hosts.items() if host != address
     )
-    return remapped and (
+    if not remapped:
+        return ""
+    return (
         f"Simulating {remapped}. Only this machine can connect. To serve on the network, run"
         " `python -m fakeserver --license FILE --listen` on each host."
     )

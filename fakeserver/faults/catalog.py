@@ -75,7 +75,8 @@ class Method(Generic[P]):
         def play(*args: P.args, **kwargs: P.kwargs) -> None:
             node.add(replace(self._fault_class(*args, **kwargs), name=self._name))
 
-        play.__name__, play.__doc__ = self._name, self._fault_class.__doc__
+        play.__name__ = self._name
+        play.__doc__ = self._fault_class.__doc__
         return play
 
 
@@ -199,17 +200,21 @@ def describe_faults() -> list[dict[str, object]]:
 
 def _describe_fault(name: str, fault_class: type[Fault]) -> dict[str, object]:
     """Describe a fault for API clients: its name, a summary, and a JSON Schema per setting."""
-    types, validators = get_type_hints(fault_class), _get_validators(fault_class)
+    hints = get_type_hints(fault_class)
+    validators = _get_validators(fault_class)
     settings: dict[str, dict[str, object]] = {}
     for field in fields(fault_class):
-        if field.name in validators:
-            # The first argument: ``int`` of ``int | None``, a text of ``Literal``.
-            kind = (get_args(types[field.name]) or (types[field.name],))[0]
-            settings[field.name] = {
-                "type": _TYPE_NAMES.get(kind, "string"),
-                **({"enum": words} if (words := choices(validators[field.name])) else {}),
-                **({} if field.default is MISSING else {"default": field.default}),
-            }
+        if field.name not in validators:
+            continue
+        hint = hints[field.name]
+        type_args = get_args(hint)
+        base_type = type_args[0] if type_args else hint  # Unwrap ``int | None`` to ``int``.
+        schema: dict[str, object] = {"type": _TYPE_NAMES.get(base_type, "string")}
+        if allowed_values := choices(validators[field.name]):
+            schema["enum"] = allowed_values
+        if field.default is not MISSING:
+            schema["default"] = field.default
+        settings[field.name] = schema
     required = [setting for setting, schema in settings.items() if "default" not in schema]
     summary = (fault_class.__doc__ or "").partition("\n")[0].replace("``", "")
     return {"name": name, "effect": summary, "settings": settings, "required": required}

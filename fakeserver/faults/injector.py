@@ -6,9 +6,9 @@ While no fault is active, the HTTP server calls the node directly and writes to 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial, reduce
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from typing import Protocol, TypeVar
 
 from fakeserver.faults import catalog
 from fakeserver.faults.behavior import (
@@ -29,6 +29,8 @@ from fakeserver.model.events import Answer, Event, Expired
 from fakeserver.model.peer_messages import Message
 from palserver.model.requests import Checkout, ClientCall, Request
 from palserver.wire import codec
+
+T = TypeVar("T")
 
 
 class NodeDriverProtocol(Protocol):
@@ -79,22 +81,22 @@ class FaultyRequestHandler:
 
         def respond_or_drop(response: Answer | codec.Refused) -> None:
             # These callbacks count the responses that they drop, so call them only once.
-            if not any(each.loses_reply(request) for each in self.behaviors if each.loses_reply):
-                respond(response)
+            for behavior in self.behaviors:
+                if behavior.loses_reply and behavior.loses_reply(request):
+                    return
+            respond(response)
 
         if self.is_silent:
             return None
-        answers = (
-            each.answer(request, self._node.status()) for each in self.behaviors if each.answer
-        )
-        substitute = next((response for response in answers if response is not None), None)
-        if substitute is not None:
-            respond_or_drop(substitute)
-            return None
+        for behavior in self.behaviors:
+            if behavior.answer:
+                substitute = behavior.answer(request, self._node.status())
+                if substitute is not None:
+                    respond_or_drop(substitute)
+                    return None
         if isinstance(request, Checkout):
-            return self._node_handler.submit(
-                call, partial(self._respond_to_checkout, request, respond_or_drop)
-            )
+            on_response = partial(self._respond_to_checkout, request, respond_or_drop)
+            return self._node_handler.submit(call, on_response)
         return self._node_handler.submit(call, respond_or_drop)
 
     def handle_peer_request(self, message: Message) -> Message:
@@ -109,21 +111,25 @@ class FaultyRequestHandler:
         return self._node_handler.node_info()
 
     def plan_delivery(self, data: bytes, *, to_peer: bool) -> Delivery | None:
-        """Return how to send a response, or None to drop it."""
+        """Apply the active faults to an outgoing response. Return None to drop it."""
         if to_peer:
             return Delivery(data=data, delay=self._node.filter.delay)
         if self.is_silent:
             return None
-        changes = [each.deliver for each in self.behaviors if each.deliver]
-        return reduce(lambda delivery, change: change(delivery), changes, Delivery(data=data))
+        delivery = Delivery(data=data)
+        for behavior in self.behaviors:
+            if behavior.deliver:
+                delivery = behavior.deliver(delivery)
+        return delivery
 
     def _respond_to_checkout(
         self, request: Checkout, respond: Respond, response: Answer | codec.Refused
     ) -> None:
         """Send a checkout's response, first taking an extra seat if a fault double-counts it."""
-        if isinstance(response, codec.Refused) or not any(
-            each.second_seat(request, response) for each in self.behaviors if each.second_seat
-        ):
+        is_double_counted = not isinstance(response, codec.Refused) and any(
+            fault.second_seat(request, response) for fault in self.behaviors if fault.second_seat
+        )
+        if not is_double_counted:
             respond(response)
             return
         task = asyncio.create_task(self._holders.duplicate_checkout(request), name="second seat")
@@ -174,13 +180,16 @@ class FaultInjector:
         previous = self._active
         behavior = fault.behavior()
         *others, _ = catalog.with_fault(previous, fault)
+        active = {other: previous[other] for other in others}
+        active[fault] = behavior
         try:
-            await self._apply({other: previous[other] for other in others} | {fault: behavior})
+            await self._apply(active)
         except (NotImplementedError, OSError):
             await self._apply(previous)
             raise
-        if behavior.filled:
-            await self._holders.fill(*behavior.filled)
+        if behavior.filled:  # This fault exhausts a feature by checking out all its free seats.
+            feature, checkout_id = behavior.filled
+            await self._holders.fill(feature, checkout_id)
 
     async def heal(self, name: str | None = None, target: str = "") -> None:
         """Clear the named fault, or all faults, and release any seats that they checked out.
@@ -190,11 +199,13 @@ class FaultInjector:
         previous = self._active
         remaining = catalog.without_fault(previous, name, target) if name else ()
         await self._apply({fault: previous[fault] for fault in remaining})
-        for behavior in [previous[fault] for fault in previous if fault not in remaining]:
+        cleared = [previous[fault] for fault in previous if fault not in remaining]
+        for behavior in cleared:
             if behavior.filled:
-                await self._holders.release(behavior.filled[0])
+                feature = behavior.filled[0]
+                await self._holders.release_filled(feature)
             if behavior.second_seat:
-                await self._holders.release(None)
+                await self._holders.release_duplicates()
 
     async def reset(self) -> None:
         """Clear all faults, without check-ins, because the seat table is about to be wiped."""
@@ -223,20 +234,13 @@ class FaultInjector:
         behaviors = tuple(active.values())
         self._node.filter = build_peer_filter(behaviors)
         self._apply_to_http(behaviors)
-        self._set_credentials(
-            next((behavior.signing for behavior in behaviors if behavior.signing), None),
-            next((behavior.tls for behavior in behaviors if behavior.tls), None),
-        )
-        self._node.failpoint = next(
-            (behavior.failpoint for behavior in behaviors if behavior.failpoint), None
-        )
+        signing = _first_set(behavior.signing for behavior in behaviors)
+        tls = _first_set(behavior.tls for behavior in behaviors)
+        self._set_credentials(signing, tls)
+        self._node.failpoint = _first_set(behavior.failpoint for behavior in behaviors)
         rates = [behavior.clock_rate for behavior in behaviors if behavior.clock_rate != 1.0]
-        self._node.set_clock_rate(next(iter(rates), 1.0))
-        ports = {behavior.port for behavior in behaviors}
-        blocked = (
-            behavior for behavior in (PortState.CLOSED, PortState.UNANSWERED) if behavior in ports
-        )
-        await self.port.set_state(next(blocked, PortState.OPEN))
+        self._node.set_clock_rate(rates[0] if rates else 1.0)
+        await self.port.set_state(_strictest_port_state(behaviors))
         self._set_disk_full(any(behavior.is_disk_full for behavior in behaviors))
         expired = frozenset(behavior.expired for behavior in behaviors if behavior.expired)
         self._node.handle(Expired(features=expired))
@@ -245,15 +249,30 @@ class FaultInjector:
         """Hook into the HTTP server only while a fault needs it, to keep the normal path fast."""
         old_hooks = {fault.deliver for fault in self._faulty_handler.behaviors if fault.deliver}
         self._faulty_handler.behaviors = behaviors
-        is_silent = self._faulty_handler.is_silent
-        hook_requests = is_silent or any(
-            fault.answer or fault.loses_reply or fault.loses_peer_reply or fault.second_seat
-            for fault in behaviors
-        )
+        is_silent = self._faulty_handler.is_silent  # All client traffic is dropped.
+        hook_requests = is_silent or any(map(_intercepts_requests, behaviors))
         self._server.endpoint = self._faulty_handler if hook_requests else self._node_handler
         new_hooks = {fault.deliver for fault in behaviors if fault.deliver}
         hook_responses = is_silent or new_hooks or self._node.filter.delay
         self._server.send_hook = self._faulty_transport.send if hook_responses else None
         # When a delivery fault such as latency is cleared, send the responses it was holding.
-        if not old_hooks <= new_hooks:
+        if old_hooks - new_hooks:
             self._faulty_transport.flush()
+
+
+def _intercepts_requests(behavior: Behavior) -> bool:
+    return bool(
+        behavior.answer or behavior.loses_reply or behavior.loses_peer_reply or behavior.second_seat
+    )
+
+
+def _first_set(values: Iterable[T | None]) -> T | None:
+    return next(filter(None, values), None)
+
+
+def _strictest_port_state(behaviors: Iterable[Behavior]) -> PortState:
+    states = {behavior.port for behavior in behaviors}
+    for state in (PortState.CLOSED, PortState.UNANSWERED):
+        if state in states:
+            return state
+    return PortState.OPEN

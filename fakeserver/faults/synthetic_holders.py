@@ -45,21 +45,21 @@ class SyntheticSeatHolder:
         """Repeat a checkout under a new ID, to simulate a server that counts it twice."""
         duplicate = replace(request, id=str(uuid.uuid4()), queue=False, may_share=False)
         response = await self._send_request(duplicate)
-        if (
-            response is not None
-            and response.status == 201
-            and len(self._duplicate_ids) < MAX_IDS_PER_REQUEST
-        ):
+        is_granted = response is not None and response.status == 201
+        if is_granted and len(self._duplicate_ids) < MAX_IDS_PER_REQUEST:
             self._duplicate_ids.append(duplicate.id)
             self._start_renewing()
 
-    async def release(self, feature: str | None) -> None:
-        """Return what ``fill`` took of a feature; None: what ``double`` took."""
-        if feature is None:
-            ids, self._duplicate_ids = tuple(self._duplicate_ids), []
-            if ids:
-                await self._send_request(Return(ids=ids))
-        elif feature in self._fill_ids:
+    async def release_duplicates(self) -> None:
+        """Check in the seats taken by ``duplicate_checkout``."""
+        ids = tuple(self._duplicate_ids)
+        self._duplicate_ids = []
+        if ids:
+            await self._send_request(Return(ids=ids))
+
+    async def release_filled(self, feature: str) -> None:
+        """Check in the seats of a feature that were taken by ``fill``."""
+        if feature in self._fill_ids:
             checkout_id = self._fill_ids.pop(feature)
             total, _ = await self._count_seats(feature)
             for batch_id in _build_batch_ids(checkout_id, total):
@@ -95,20 +95,20 @@ class SyntheticSeatHolder:
         batch_ids = _build_batch_ids(checkout_id, total)
         missing_ids = await self._renew(batch_ids)
         for batch_id in batch_ids:
-            if batch_id in missing_ids and free > 0 and self._fill_ids.get(feature) == checkout_id:
+            is_fault_active = self._fill_ids.get(feature) == checkout_id
+            if batch_id in missing_ids and free > 0 and is_fault_active:
                 count = min(free, MAX_SEATS_PER_CHECKOUT)
                 free -= count
-                await self._send_request(
-                    Checkout(
-                        id=batch_id,
-                        feature=feature,
-                        version="0",
-                        count=count,
-                        holder=HOLDER,
-                        may_share=False,
-                    )
+                checkout = Checkout(
+                    id=batch_id,
+                    feature=feature,
+                    version="0",
+                    count=count,
+                    holder=HOLDER,
+                    may_share=False,
                 )
-                # Filling a large pool takes longer than a lease lasts.
+                await self._send_request(checkout)
+                # Keep renewing, because filling a large pool takes longer than the lease TTL.
                 missing_ids = await self._renew(batch_ids)
 
     async def _renew(self, ids: tuple[str, ...]) -> set[str]:

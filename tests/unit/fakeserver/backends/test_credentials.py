@@ -107,7 +107,7 @@ def test_nodes_with_certificates_need_no_secret(
 @pytest.mark.parametrize(
     "issued, said",
     [
-        (AUTHORITY.issue_cert("lic9.example"), "mismatch.* must be for 127.0.0.1"),
+        (AUTHORITY.issue_cert("lic9.example"), "mismatch.* must be valid for 127.0.0.1"),
         (AUTHORITY.issue_cert("127.0.0.1", not_after=LONG_AGO), "has expired"),
         (trustme.CA().issue_cert("127.0.0.1"), "issuer"),
     ],
@@ -116,14 +116,14 @@ def test_a_certificate_that_the_others_refuse_is_told_at_the_start(
     tmp_path: Path, issued: trustme.LeafCert, said: str
 ) -> None:
     """Not only when the other servers are started."""
-    with pytest.raises(FakeTriadError, match=rf"server.crt: the other servers .*{said}"):
+    with pytest.raises(FakeTriadError, match=rf"would reject .*server.crt: .*{said}"):
         settings_of(tmp_path, issued, issued)
 
 
 def test_the_key_of_another_certificate_is_told(tmp_path: Path) -> None:
     """With the files, and what they must be."""
     other = AUTHORITY.issue_cert("127.0.0.1")
-    with pytest.raises(FakeTriadError, match=r"server.key .*the key that of the certificate"):
+    with pytest.raises(FakeTriadError, match=r"server.key .*match the certificate"):
         settings_of(tmp_path, AUTHORITY.issue_cert("127.0.0.1"), other)
 
 
