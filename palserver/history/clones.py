@@ -70,8 +70,10 @@ def offset_duplicates(snapshots: Sequence[Sequence[UsageRow]]) -> Iterator[Usage
     for snapshot in snapshots:
         for row in snapshot:
             # Per-user rows cover the whole period, so they match regardless of their date.
-            duplicates[row.day if row.user == ALL_USERS else "", row.feature, row.user].append(row)
+            day = row.day if row.user == ALL_USERS else ""
+            duplicates[day, row.feature, row.user].append(row)
     for rows in duplicates.values():
         if len(rows) > 1:
-            sums = zip(*(row[5:] for row in rows), strict=True)
-            yield UsageRow._make([*rows[0][:3], 0, 0, *(max(value) - sum(value) for value in sums)])
+            columns = zip(*(row.counters for row in rows), strict=True)
+            corrections = [max(column) - sum(column) for column in columns]
+            yield rows[0].with_counters(corrections, peak=0)

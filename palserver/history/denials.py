@@ -36,6 +36,9 @@ OTHER_USERS = "(other users)"
 
 Value = TypeVar("Value")
 
+_LruCache = OrderedDict[Hashable, tuple[float, Value]]
+"""Maps a key to (time of last use, value), least recently used first."""
+
 
 class CountedEvent(NamedTuple):
     """An event as the usage history counts it.
@@ -66,15 +69,16 @@ class DenialAggregator:
 
     def __init__(self) -> None:
         """Set up the bounded caches that are used to deduplicate denied checkouts."""
-        # Each with the time of its last use, the oldest first.
-        self._groups: OrderedDict[Hashable, tuple[float, _DenialGroup]] = OrderedDict()
-        self._unserved_jobs: OrderedDict[Hashable, tuple[float, bool]] = OrderedDict()
-        # The queued checkouts that more seats would not help.
-        self._queued_by_rule: OrderedDict[Hashable, tuple[float, bool]] = OrderedDict()
-        # The queued checkouts that count under `OTHER_USERS`.
-        self._queued_as_other: OrderedDict[Hashable, tuple[float, bool]] = OrderedDict()
-        # When an address may bring `MAX_NEW_GROUPS` again.
-        self._refilled_at: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
+        self._groups: _LruCache[_DenialGroup] = OrderedDict()
+        # Client processes that have already been counted as unserved.
+        self._unserved_jobs: _LruCache[bool] = OrderedDict()
+        # Checkouts that were queued by an access rule, rather than a seat shortage.
+        self._queued_by_rule: _LruCache[bool] = OrderedDict()
+        # Queued checkouts that are counted under `OTHER_USERS`.
+        self._queued_as_other: _LruCache[bool] = OrderedDict()
+        # The rate limit on new groups: when each address's allowance is full again.
+        self._refilled_at: _LruCache[float] = OrderedDict()
+        # A heap of the open aggregation windows, as (end time, tiebreaker, group).
         self._windows: list[tuple[float, int, _DenialGroup]] = []
         self._tiebreaker = count()
 
@@ -82,34 +86,25 @@ class DenialAggregator:
         self, events: Iterable[UsageEvent], licensed_features: Container[str], now: float
     ) -> tuple[list[UsageEvent], list[CountedEvent]]:
         """Return the events to log, without repeated denials, and those to count as usage."""
-        to_log, to_count = [], []
+        to_log = []
+        to_count = []
         for event in events:
-            event_type, feature, user = event.kind, event.feature, str(event.holder["user"])
-            if event_type == "DENIED":
+            user = str(event.holder["user"])
+            if event.kind == "DENIED":
                 group = self._get_group(event, now)
                 to_count.append(self._count_denial(event, group, licensed_features, now))
-                if group.window_s:
-                    group.last, group.repeats = event, group.repeats + 1
+                if group.window_s:  # A repeat, which is summarized when the window closes.
+                    group.last = event
+                    group.repeats += 1
                     continue
                 self._open_window(group, WINDOW_S, now)
-            elif event_type == "DEQUEUED" and event.reason:
-                # It has left the queue without a seat.
-                is_capped = self._queued_by_rule.pop(event.checkout.id, None)
-                no_seat = not is_capped and self._record_unserved(_job_key(event), now)
-                if self._queued_as_other.pop(event.checkout.id, None):
-                    user = OTHER_USERS
-                to_count.append(
-                    CountedEvent(event_type, feature, user, no_seat, _event_host_key(event, user))
-                )
-            elif event_type in {"OUT", "QUEUED"}:
-                if event_type == "QUEUED" and self._get_group(event, now).is_overflow:
-                    user = OTHER_USERS
-                    _cache_put(self._queued_as_other, event.checkout.id, value=True, now=now)
-                to_count.append(
-                    CountedEvent(event_type, feature, user, host=_event_host_key(event, user))
-                )
-                if event_type == "QUEUED" and get_denial_reason(event) not in SHORTAGE_REASONS:
-                    _cache_put(self._queued_by_rule, event.checkout.id, value=True, now=now)
+            elif event.kind == "DEQUEUED" and event.reason:  # Left the queue without a seat.
+                to_count.append(self._count_abandoned(event, user, now))
+            elif event.kind == "QUEUED":
+                to_count.append(self._count_queued(event, user, now))
+            elif event.kind == "OUT":  # A successful checkout.
+                host = _event_host_key(event, user)
+                to_count.append(CountedEvent("OUT", event.feature, user, host=host))
             to_log.append(event)
         return to_log, to_count
 
@@ -121,14 +116,13 @@ class DenialAggregator:
         """
         summaries = []
         while self._windows and (flush_all or self._windows[0][0] <= now):
-            group = heappop(self._windows)[2]
-            repeats, window_s = group.repeats, group.window_s
-            group.repeats, group.window_s = 0, 0.0
+            _, _, group = heappop(self._windows)
+            repeats, group.repeats = group.repeats, 0
+            window_s, group.window_s = group.window_s, 0.0
             if repeats:
-                details = {
-                    **group.last.details,
-                    "others" if group.is_overflow else "repeats": repeats,
-                }
+                # An overflow group holds unrelated denials, rather than repeats of one.
+                count_field = "others" if group.is_overflow else "repeats"
+                details = {**group.last.details, count_field: repeats}
                 summaries.append(replace(group.last, details=details))
                 if not flush_all:
                     self._open_window(group, min(2 * window_s, MAX_WINDOW_S), now)
@@ -140,22 +134,16 @@ class DenialAggregator:
 
     def _get_group(self, denial: UsageEvent, now: float) -> _DenialGroup:
         """Find or create the group of identical denials, which share one log entry."""
-        holder, address = denial.holder, denial.address
-        key: Hashable = (
-            denial.feature,
-            holder["user"],
-            holder["host"],
-            address,
-            get_denial_reason(denial),
-        )
+        holder = denial.holder
+        address = denial.address
+        reason = get_denial_reason(denial)
+        key: Hashable = (denial.feature, holder["user"], holder["host"], address, reason)
         group = _cache_get(self._groups, key, now)
         if group is None and not self._allow_new_group(address, now):
             # This address has too many distinct denials, so put the rest in one overflow group.
             key = address
-            group = _cache_get(self._groups, key, now) or _DenialGroup(
-                last=denial, is_overflow=True
-            )
-        return _cache_put(self._groups, key, group or _DenialGroup(last=denial), now)
+            group = _cache_get(self._groups, key, now) or _DenialGroup(denial, is_overflow=True)
+        return _cache_put(self._groups, key, group or _DenialGroup(denial), now)
 
     def _allow_new_group(self, address: str, now: float) -> bool:
         refilled_at = max(self._refilled_at.get(address, (now, LONG_AGO))[1], now) + WINDOW_S
@@ -183,6 +171,23 @@ class DenialAggregator:
         no_seat = get_denial_reason(denial) in SHORTAGE_REASONS and self._record_unserved(job, now)
         return CountedEvent("DENIED", denial.feature, user, no_seat, _event_host_key(denial, user))
 
+    def _count_queued(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
+        """Count a queued checkout, and remember how to count it if it is abandoned."""
+        if self._get_group(event, now).is_overflow:
+            user = OTHER_USERS
+            _cache_put(self._queued_as_other, event.checkout.id, value=True, now=now)
+        if get_denial_reason(event) not in SHORTAGE_REASONS:
+            _cache_put(self._queued_by_rule, event.checkout.id, value=True, now=now)
+        return CountedEvent("QUEUED", event.feature, user, host=_event_host_key(event, user))
+
+    def _count_abandoned(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
+        """Count a checkout that left the queue without a seat."""
+        was_queued_by_rule = self._queued_by_rule.pop(event.checkout.id, None)
+        no_seat = not was_queued_by_rule and self._record_unserved(_job_key(event), now)
+        if self._queued_as_other.pop(event.checkout.id, None):
+            user = OTHER_USERS
+        return CountedEvent("DEQUEUED", event.feature, user, no_seat, _event_host_key(event, user))
+
     def _record_unserved(self, job: Hashable, now: float) -> bool:
         """Record that a job got no seat, and return True unless it was counted recently."""
         is_known = _cache_get(self._unserved_jobs, job, now)
@@ -205,16 +210,12 @@ def _job_key(event: UsageEvent) -> Hashable:
     return event.feature, holder["user"], holder["host"], holder.get("pid")
 
 
-def _cache_get(
-    cache: OrderedDict[Hashable, tuple[float, Value]], key: Hashable, now: float
-) -> Value | None:
+def _cache_get(cache: _LruCache[Value], key: Hashable, now: float) -> Value | None:
     entry = cache.get(key)
     return entry[1] if entry and now < entry[0] + CACHE_TTL_S else None
 
 
-def _cache_put(
-    cache: OrderedDict[Hashable, tuple[float, Value]], key: Hashable, value: Value, now: float
-) -> Value:
+def _cache_put(cache: _LruCache[Value], key: Hashable, value: Value, now: float) -> Value:
     cache[key] = now, value
     cache.move_to_end(key)
     if len(cache) > MAX_CACHE_ENTRIES:

@@ -150,12 +150,11 @@ def read_rows(
             parameters = {"since": since, "until": until or date.max.isoformat(), "all": ALL_USERS}
             return list(map(UsageRow._make, db.execute(_SELECT_SQL, parameters)))
     except (OSError, sqlite3.Error) as error:
-        raise ConfigError(
-            f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
-            advice=_NEWER_SCHEMA_ADVICE
-            if isinstance(error, _NewerSchemaError)
-            else "Run this as the user of the server, and with its --state-dir.",
-        ) from error
+        advice = "Run this command as the server's user, with the server's --state-dir."
+        if isinstance(error, _NewerSchemaError):
+            advice = _NEWER_SCHEMA_ADVICE
+        cause = getattr(error, "strerror", error)
+        raise ConfigError(f"Cannot read {path}: {cause}.", advice=advice) from error
 
 
 def read_first_day(path: Path) -> str:

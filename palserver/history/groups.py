@@ -49,9 +49,8 @@ def save_groups(state_dir: Path, options: OptionsFile | None) -> None:
 def load_groups(state_dir: Path) -> OptionsFile:
     """Load the group definitions that the server saved for reports. Blocks. Raises ConfigError."""
     try:
-        return read_options_file(
-            read_json(state_dir / GROUPS_FILE)["options"].encode(errors="replace")
-        )
+        text = read_json(state_dir / GROUPS_FILE)["options"]
+        return read_options_file(text.encode(errors="replace"))
     except FileNotFoundError:
         raise ConfigError(
             f"The server that uses {state_dir} has no active GROUP or HOST_GROUP lines.",
@@ -102,6 +101,8 @@ def _sort_into_groups(
 ) -> Mapping[tuple[str, str], list[UsageRow]]:
     """Bucket usage rows by (feature, group name), for the GROUP or HOST_GROUP definitions."""
     targets = [(group.kind, group.name) for group in options.groups if group.kind == kind]
+    if not targets:
+        return {}
     matcher = make_matcher(options, targets)
     grouped = defaultdict(list)
 
@@ -114,7 +115,7 @@ def _sort_into_groups(
         client = {"user": member, "host": host, "address": normalize_ip_address(address)}
         return [name for _, name in matcher.find(client)] or [NO_GROUP]
 
-    for row in rows if targets else ():
+    for row in rows:
         for name in find_groups(row.user):
             grouped[row.feature, name].append(row)
     return grouped
@@ -123,11 +124,12 @@ def _sort_into_groups(
 def check_host_coverage(rows: Sequence[UsageRow], host_rows: Sequence[UsageRow]) -> Iterator[str]:
     """Yield a report warning if the per-host history accounts for less than the total usage."""
     totals = [row for row in rows if row.user == ALL_USERS]
-    lacks_time = (
-        sum(row.seat_s for row in host_rows) < 0.99 * sum(row.seat_s for row in totals) - 60
-    )
-    if lacks_time or sum(row.checkouts for row in host_rows) < sum(row.checkouts for row in totals):
+    min_seat_s = 0.99 * sum(row.seat_s for row in totals) - 60  # Tolerate small differences.
+    total_checkouts = sum(row.checkouts for row in totals)
+    host_seat_s = sum(row.seat_s for row in host_rows)
+    host_checkouts = sum(row.checkouts for row in host_rows)
+    if host_seat_s < min_seat_s or host_checkouts < total_checkouts:
         yield (
-            "The lines of HOST_GROUP lack some use. Hosts are recorded only while the options"
-            " file has such a line, and not by a server of 0.3.0."
+            "HOST_GROUP usage is incomplete. Hosts are only recorded while the options file"
+            " defines a HOST_GROUP, and palserver 0.3.0 does not record them."
         )

@@ -57,7 +57,8 @@ def format_html(report: HistoryReport) -> str:
         parts.append(f"<h2>{escape(format_cell(feature))}</h2>")
         if any(day["limit"] or day["peak"] for day in days):
             parts += [LEGEND, *render_chart(days)]
-        for grouping, rows in (("group", groups[feature]), ("user", users[feature]), ("day", days)):
+        tables = {"group": groups[feature], "user": users[feature], "day": days}
+        for grouping, rows in tables.items():
             if rows:
                 # Long tables start collapsed.
                 open_attribute = " open" if len(rows) <= 15 else ""
@@ -97,6 +98,7 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
         f'<div><svg viewBox="-60 -10 {WIDTH + 100} {HEIGHT + 40}" role="img"'
         ' aria-label="Daily peak usage compared with licensed seats">'
     )
+    # Grid lines and axis labels.
     for seats in range(0, axis_max + 1, step):
         y = HEIGHT - seats * seat_height
         yield f'<path class="grid" d="M0 {y:.1f}H{WIDTH}"/>'
@@ -105,6 +107,7 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
         x = (offset + 0.5) * day_width
         label = date.fromordinal(ordinals[0] + offset)
         yield f'<text x="{x:.1f}" y="{HEIGHT + 20}" text-anchor="middle">{label}</text>'
+    # A bar per day, highlighted if seats ran short, and the stepped limit line.
     limit_path = []
     width = min(0.8 * day_width, MAX_BAR_WIDTH)
     for ordinal, day in zip(ordinals, days, strict=True):

@@ -99,8 +99,9 @@ class UsageRecorder:
             # A concurrent flush may drain the queue while this one is suspended.
             while self._jobs:
                 with self.suppress_errors:
-                    steps += len(list(islice(self._jobs[0], STEPS_PER_BATCH - steps)))
-                if steps < STEPS_PER_BATCH:
+                    batch = islice(self._jobs[0], STEPS_PER_BATCH - steps)
+                    steps += len(list(batch))
+                if steps < STEPS_PER_BATCH:  # The job is exhausted.
                     self._jobs.popleft()
                     break
                 steps = 0
@@ -139,8 +140,9 @@ class UsageRecorder:
         for event_type, feature, user, no_seat, host in events:
             if host:
                 self._by_host.count_event(feature, host, event_type, at_s, no_seat=no_seat)
-            for each in (ALL_USERS,) if user is None else (user, ALL_USERS):
-                self._by_user.count_event(feature, each, event_type, at_s, no_seat=no_seat)
+            if user is not None:
+                self._by_user.count_event(feature, user, event_type, at_s, no_seat=no_seat)
+            self._by_user.count_event(feature, ALL_USERS, event_type, at_s, no_seat=no_seat)
             yield
 
     def _accrue_time(

@@ -61,9 +61,8 @@ def summarize(rows: Sequence[UsageRow], missing: Iterable[str] = ()) -> HistoryR
     last_limit = {day["feature"]: day["limit"] for day in days}
     days_at_limit = Counter(day["feature"] for day in days if day["peak"] >= day["limit"] > 0)
     for entry in features:
-        entry.update(
-            limit=last_limit[entry["feature"]], days_at_limit=days_at_limit[entry["feature"]]
-        )
+        entry["limit"] = last_limit[entry["feature"]]
+        entry["days_at_limit"] = days_at_limit[entry["feature"]]
     for entry in users:
         del entry["limit"]
     return HistoryReport(
@@ -88,24 +87,20 @@ def build_report(
     ``peer_history`` is the result of the ``history`` admin command. If ``options`` is given, the
     report also breaks usage down by the groups that it defines.
     """
-    peer_rows, warnings = (
-        list(map(UsageRow._make, peer_history["rows"])),
-        list(peer_history["missing"]),
-    )
-    # A server of 0.2.0 ignores ``until``, and dates the sum of each user by its last day.
-    if any(row.day > until > "" and row.user != ALL_USERS for row in peer_rows):
-        warnings.append("The table by user lacks some use: a server runs an older palserver.")
-    rows = read_rows(state_dir, since, until) + [
-        row for row in peer_rows if not row.day > until > ""
-    ]
+    peer_rows = list(map(UsageRow._make, peer_history["rows"]))
+    warnings = list(peer_history["missing"])
+    if until:
+        # Release 0.2.0 ignores ``until``, and its per-user sums cannot be split by date.
+        if any(row.day > until and row.user != ALL_USERS for row in peer_rows):
+            warnings.append("Per-user usage is incomplete because a server runs an older release.")
+        peer_rows = [row for row in peer_rows if row.day <= until]
+    rows = read_rows(state_dir, since, until) + peer_rows
     if options is None:
         return summarize(rows, warnings)
     host_rows: list[UsageRow] = []
     if has_host_groups(options):
-        host_rows = [
-            *read_rows(state_dir, since, until, HOSTS_FILE),
-            *map(UsageRow._make, peer_history.get("host_rows", ())),
-        ]
+        host_rows = read_rows(state_dir, since, until, HOSTS_FILE)
+        host_rows += map(UsageRow._make, peer_history.get("host_rows", ()))
         warnings += check_host_coverage(rows, host_rows)
     return replace(summarize(rows, warnings), groups=summarize_by_group(options, rows, host_rows))
 
@@ -133,11 +128,9 @@ def _aggregate(rows: Iterable[UsageRow], *group_by: str) -> list[ReportRow]:
 
 def format_cell(value: object) -> str:
     """Format a table value for display."""
-    return (
-        f"{value:.2f}"
-        if isinstance(value, float)
-        else escape_unprintable(str(value), limit=MAX_TEXT_LENGTH)
-    )
+    if isinstance(value, float):
+        return f"{value:.2f}"
+    return escape_unprintable(str(value), limit=MAX_TEXT_LENGTH)
 
 
 def format_text(report: HistoryReport) -> str:
@@ -168,9 +161,8 @@ def format_csv(report: HistoryReport) -> str:
     writer.writeheader()
     for grouping, rows in report.tables().items():
         for row in rows:
-            writer.writerow(
-                {"by": grouping} | {name: _escape_formula(value) for name, value in row.items()}
-            )
+            cells = {name: _escape_formula(value) for name, value in row.items()}
+            writer.writerow({"by": grouping} | cells)
     return text.getvalue()
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from operator import attrgetter
 from typing import NamedTuple
@@ -32,6 +32,15 @@ class UsageRow(NamedTuple):
     denials: int
     no_seat: int
     queued: int
+
+    @property
+    def counters(self) -> tuple[float, ...]:
+        """The additive fields, from ``seat_s`` on."""
+        return self[5:]
+
+    def with_counters(self, counters: Iterable[float], *, peak: int) -> UsageRow:
+        """Return a row for the same day, feature and user, with new values and no limit."""
+        return UsageRow._make([self.day, self.feature, self.user, peak, 0, *counters])
 
 
 class _DailyTotals:
@@ -116,9 +125,8 @@ class UsageCounter:
             self._day_end_s = (midnight + timedelta(days=1)).timestamp()
         key = self._day, feature, user
         if key not in self._totals:
-            self._totals[key] = _DailyTotals(
-                self._limits.get(feature, 0) if user == ALL_USERS else 0
-            )
+            seat_limit = self._limits.get(feature, 0) if user == ALL_USERS else 0
+            self._totals[key] = _DailyTotals(seat_limit)
         return self._totals[key]
 
 

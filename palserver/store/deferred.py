@@ -27,7 +27,8 @@ class LazySqliteStore:
     def __init__(
         self, state_dir: Path, cluster: str, before_opening: Callable[[Path], None]
     ) -> None:
-        """Prepare the store without opening it. ``before_opening`` runs ahead of each open."""
+        """Create a store that leaves ``state_dir`` untouched until the server becomes master."""
+        # The server replaces these two callbacks.
         self.on_change: Callable[[], None] = lambda: None
         self.get_highest_seen_term: Callable[[], int] = lambda: 0
         self._state_dir = state_dir

@@ -185,21 +185,27 @@ class SeatDatabase:
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
         )
         if version == 0 and self._last_commit is None:
-            cluster = secrets.token_hex(16)
-            with self._db:
-                self._db.executescript(f"BEGIN; {SCHEMA}")
-                insert = "INSERT INTO cluster VALUES (?, 0, ?, NULL)"
-                self._db.execute(insert, (cluster, clock.wall_s()))
-            has_run_before = self.path.with_name("history.db").exists()
-            level = logging.WARNING if has_run_before else logging.INFO
-            if not self._for_import:
-                log.log(level, "Created %s: no seat is held or borrowed.", self.path)
-            return cluster, 0
+            return self._create_cluster(), 0
         ((cluster, term),) = self._db.execute("SELECT id, term FROM cluster")
         if self._last_commit is None:
-            log.warning("%s is taken as a backup: any later grants are forgotten.", self.path)
+            # No commit marker file means a restore. Skip the terms that clients may have seen.
+            log.warning("Treating %s as a restored backup: any later grants are lost.", self.path)
             term = max(term, self._min_term_for_age()) + TERMS_SKIPPED_ON_RESTORE
         return cluster, term
+
+    def _create_cluster(self) -> str:
+        """Create the schema in a new database, and return its random cluster ID."""
+        cluster = secrets.token_hex(16)
+        with self._db:
+            self._db.executescript(f"BEGIN; {SCHEMA}")
+            insert = "INSERT INTO cluster VALUES (?, 0, ?, NULL)"
+            self._db.execute(insert, (cluster, clock.wall_s()))
+        # If a server has run here before, its database has been lost, which deserves a warning.
+        has_run_before = self.path.with_name("history.db").exists()
+        level = logging.WARNING if has_run_before else logging.INFO
+        if not self._for_import:
+            log.log(level, "Created %s: no seats are checked out or borrowed.", self.path)
+        return cluster
 
     def _min_term_for_age(self) -> int:
         (created_s,) = self._db.execute("SELECT created_s FROM cluster").fetchone()

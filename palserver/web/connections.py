@@ -132,7 +132,8 @@ class ClientConnection(HttpToolsProtocol):
             else:
                 chunk, data = data[:remaining], data[remaining:]
                 self._header_bytes += len(chunk)
-                data = self._parse(chunk) + data
+                unparsed = self._parse(chunk)
+                data = unparsed + data
 
     def _parse(self, data: bytes) -> bytes:
         """Feed ``data`` to the HTTP parser, and return any bytes that must be parsed again.
@@ -147,8 +148,10 @@ class ClientConnection(HttpToolsProtocol):
         except HttpParserUpgrade as upgrade:
             headers, self._headers_to_reparse = self._headers_to_reparse, b""
             if headers:
-                self.parser, self._header_bytes = HttpRequestParser(self), 0
-                return headers + data[upgrade.args[0] :]
+                self.parser = HttpRequestParser(self)
+                self._header_bytes = 0
+                body_offset = upgrade.args[0]
+                return headers + data[body_offset:]
         return b""
 
     def on_message_begin(self) -> None:
@@ -160,26 +163,26 @@ class ClientConnection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Start handling a request, and decide whether to keep its connection alive."""
         if self.parser.should_upgrade() and b"upgrade" in dict(self.headers):
-            version = self.parser.get_http_version().encode()
-            lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
-            lines += [b"%b:%b" % field for field in self.headers if field[0] != b"upgrade"]
-            self._headers_to_reparse = b"\r\n".join([*lines, b"", b""])
-        else:
-            super().on_headers_complete()
-            if self._manager.node.files.tls and not self.tls and self.url.startswith(SEAT_PATHS):
-                self._manager.node.plaintext_clients.add(self, self.address)
-            cycle = self.cycle
-            cycle.transport = self._response_buffer  # type: ignore[assignment]
-            # Older releases of uvicorn neither read this header field nor send it.
-            if not (
-                cycle.keep_alive
-                and self.parser.should_keep_alive()
-                and self._manager.try_keep_alive(self)
-            ):
-                cycle.keep_alive, cycle.default_headers = (
-                    False,
-                    [*cycle.default_headers, CONNECTION_CLOSE_HEADER],
-                )
+            # Java clients offer an HTTP/2 upgrade, which would make httptools skip the body.
+            self._headers_to_reparse = self._serialize_headers_without_upgrade()
+            return
+        super().on_headers_complete()
+        # If TLS is configured, track the license clients that do not use it yet.
+        if self._manager.node.files.tls and not self.tls and self.url.startswith(SEAT_PATHS):
+            self._manager.node.plaintext_clients.add(self, self.address)
+        cycle = self.cycle
+        cycle.transport = self._response_buffer  # type: ignore[assignment]
+        # Older uvicorn releases neither honor nor send "Connection: close", so do both here.
+        wants_keep_alive = cycle.keep_alive and self.parser.should_keep_alive()
+        if not (wants_keep_alive and self._manager.try_keep_alive(self)):
+            cycle.keep_alive = False
+            cycle.default_headers = [*cycle.default_headers, CONNECTION_CLOSE_HEADER]
+
+    def _serialize_headers_without_upgrade(self) -> bytes:
+        version = self.parser.get_http_version().encode()
+        lines = [b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)]
+        lines += [b"%b:%b" % (name, value) for name, value in self.headers if name != b"upgrade"]
+        return b"\r\n".join([*lines, b"", b""])
 
     def on_body(self, body: bytes) -> None:
         """Pass on a body chunk. The application enforces the body size limit."""

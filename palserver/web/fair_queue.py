@@ -93,6 +93,10 @@ class TokenBucket(Generic[Ticket]):
         self.cost_s += (cost_s - self.cost_s) / 4
 
 
+_BucketHeap = list[tuple[float, int, TokenBucket[Ticket]]]
+"""The buckets that have queued requests, as (``ready_at``, tiebreaker, bucket)."""
+
+
 class FairQueue(Generic[Ticket]):
     """Decides which request to admit next, and which to reject."""
 
@@ -108,7 +112,7 @@ class FairQueue(Generic[Ticket]):
         self._write_cost_s = write_cost_s
         self._buckets: dict[tuple[Priority, str], TokenBucket[Ticket]] = {}
         # For each priority, a min-heap of the buckets that have queued requests.
-        self._heaps: list[list[tuple[float, int, TokenBucket[Ticket]]]] = [[] for _ in Priority]
+        self._heaps: list[_BucketHeap[Ticket]] = [[] for _ in Priority]
         self._tiebreaker = count()
         self._fast_path_spent_s = 0.0  # Work admitted without queuing in this time slice.
         self._throttled_at = LONG_AGO
@@ -125,12 +129,15 @@ class FairQueue(Generic[Ticket]):
 
     def try_admit(self, bucket: TokenBucket[Ticket], now: float) -> bool:
         """Admit a request without queuing if possible. On False, the caller must `enqueue` it."""
-        # Track the last two well-behaved addresses to check out, in order to detect contention.
+        # Rate limits only apply while another client is checking out a license, so remember the
+        # last two addresses that did so within their fair share.
         if bucket.priority in _CHECKOUT_PRIORITIES and not _is_over_share(bucket, now):
-            if bucket.address != self._last_checkout[0]:
+            last_address, _ = self._last_checkout
+            if bucket.address != last_address:
                 self._previous_checkout = self._last_checkout
             self._last_checkout = bucket.address, now
-        if bucket.queue or self._fast_path_spent_s >= SLICE_S or self._is_throttled(bucket, now):
+        is_slice_used_up = self._fast_path_spent_s >= SLICE_S
+        if bucket.queue or is_slice_used_up or self._is_throttled(bucket, now):
             return False
         self._fast_path_spent_s += self._charge(bucket, now)
         return True
@@ -147,20 +154,25 @@ class FairQueue(Generic[Ticket]):
         )
         if can_shed and _is_over_share(bucket, now):
             while len(queue) > MAX_QUEUED:
-                self._resolve(queue.popleft()[1], False)
+                _, oldest = queue.popleft()
+                self._resolve(oldest, False)  # Reject.
 
     def run_slice(self, now: float) -> float:
         """Admit one time slice's worth of queued requests, and return when to run the next."""
-        self._fast_path_spent_s = spent_s = 0.0
+        self._fast_path_spent_s = 0.0
+        # A starved priority gets one request through, regardless of the budget.
         for heap in self._heaps:
             if _is_starved(heap, now):
                 self._admit_next(heap, now)
+        spent_s = 0.0
         while spent_s < SLICE_S and (next_heap := self._select_heap(now)):
             spent_s += self._admit_next(next_heap, now)
-        if self._select_heap(now) or any(_is_starved(heap, now) for heap in self._heaps):
-            # After work that fills many slices, the loop gets time for all that is not queued.
-            return now + spent_s / 4 * (spent_s > 4 * SLICE_S)
-        return min((heap[0][0] for heap in self._heaps if heap), default=NEVER)
+        has_runnable = self._select_heap(now) or any(_is_starved(heap, now) for heap in self._heaps)
+        if not has_runnable:
+            # Sleep until the first throttled bucket is ready.
+            return min((heap[0][0] for heap in self._heaps if heap), default=NEVER)
+        # After a large overrun, pause so that the event loop's other tasks can catch up.
+        return now + spent_s / 4 if spent_s > 4 * SLICE_S else now
 
     def throttle_all(self, now: float) -> None:
         """Temporarily hold every address to its fair share, even without competing clients."""
@@ -174,7 +186,7 @@ class FairQueue(Generic[Ticket]):
             if bucket.queue or bucket.ready_at > now - MAX_CREDIT_S
         }
 
-    def _select_heap(self, now: float) -> list[tuple[float, int, TokenBucket[Ticket]]] | None:
+    def _select_heap(self, now: float) -> _BucketHeap[Ticket] | None:
         """Return the heap to serve next: by priority, but with indebted buckets last."""
         heaps = [heap for heap in self._heaps if heap]
         for heap in heaps:
@@ -182,15 +194,23 @@ class FairQueue(Generic[Ticket]):
                 return heap
         return next((heap for heap in heaps if not self._has_contention(heap[0][2], now)), None)
 
-    def _admit_next(self, heap: list[tuple[float, int, TokenBucket[Ticket]]], now: float) -> float:
-        """Begin a request of the first account in a heap, and return its cost."""
-        bucket = heap[0][2]
-        queue, cost_s = bucket.queue, 0.0
-        while bucket.priority in _REJECTABLE and queue and queue[0][0] < now - MAX_WAIT_S:
-            self._resolve(queue.popleft()[1], False)
-        if queue:
-            cost_s = self._charge(bucket, now)
-            self._resolve(queue.popleft()[1], True)
+    def _admit_next(self, heap: _BucketHeap[Ticket], now: float) -> float:
+        """Admit the oldest request of the heap's top bucket, and return its cost in seconds.
+
+        Requests that have waited too long are rejected first, if their priority allows it.
+        """
+        _, _, bucket = heap[0]
+        queue = bucket.queue
+        cost_s = 0.0
+        while queue:
+            arrived_at, ticket = queue.popleft()
+            if bucket.priority in _REJECTABLE and arrived_at < now - MAX_WAIT_S:
+                self._resolve(ticket, False)  # Reject.
+            else:
+                cost_s = self._charge(bucket, now)
+                self._resolve(ticket, True)  # Admit.
+                break
+        # Charging changed the bucket's sort key, so reinsert it.
         heappop(heap)
         if queue:
             self._push(bucket)
@@ -201,7 +221,7 @@ class FairQueue(Generic[Ticket]):
 
     def _charge(self, bucket: TokenBucket[Ticket], now: float) -> float:
         """Charge a request to its bucket, and return how much of the time slice it uses."""
-        if bucket.priority:
+        if bucket.priority:  # Renewals (priority 0) are never charged.
             cost_s = bucket.cost_s + self._write_cost_s * (bucket.priority is Priority.CHECKOUT)
             charge_s = cost_s * COST_MULTIPLIER * (len(self._heaps[bucket.priority]) or 1)
             ready_at = max(bucket.ready_at, now - MAX_CREDIT_S) + charge_s
@@ -223,11 +243,12 @@ class FairQueue(Generic[Ticket]):
         address, checkout_at = self._last_checkout
         if address != bucket.address:
             return now < checkout_at + CONTENTION_WINDOW_S
-        delays_same_address = (
-            bucket.priority not in _CHECKOUT_PRIORITIES
-            and now < checkout_at + SAME_ADDRESS_WINDOW_S
-        )
-        return delays_same_address or now < self._previous_checkout[1] + CONTENTION_WINDOW_S
+        # A client's checkout also takes precedence over its own other requests, but only briefly.
+        is_checkout = bucket.priority in _CHECKOUT_PRIORITIES
+        if not is_checkout and now < checkout_at + SAME_ADDRESS_WINDOW_S:
+            return True
+        _, other_address_checkout_at = self._previous_checkout
+        return now < other_address_checkout_at + CONTENTION_WINDOW_S
 
 
 def _is_over_share(bucket: TokenBucket[Ticket], now: float) -> bool:
@@ -235,7 +256,7 @@ def _is_over_share(bucket: TokenBucket[Ticket], now: float) -> bool:
     return bucket.ready_at > now - MAX_DEBT_S
 
 
-def _is_starved(heap: list[tuple[float, int, TokenBucket[Ticket]]], now: float) -> bool:
+def _is_starved(heap: _BucketHeap[Ticket], now: float) -> bool:
     """Return whether the top bucket is starved by higher priorities, or its backlog is too long."""
     if not heap:
         return False

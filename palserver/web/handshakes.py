@@ -70,7 +70,8 @@ async def wait_for_admission(
     waited_s = perf_counter() - started_at
     if sys.platform == "linux":
         if waited_s > MAX_QUEUE_WAIT_S:
-            # Wait out our clients' timeout. More patient ones, such as browsers, stay connected.
+            # The client is probably about to time out, so wait and see whether it does. Those with
+            # a longer timeout, such as browsers, are still served.
             await asyncio.sleep(CLIENT_TIMEOUT_S - waited_s)
         if may_have_disconnected(sock):
             raise ConnectionAbortedError
@@ -92,6 +93,5 @@ def may_have_disconnected(sock: socket.socket) -> bool:
 
 def record_cost(scheduler: RequestScheduler, address: str, tls: TimedSSLObject) -> None:
     """Record the cost of a completed handshake in its address's bucket."""
-    scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address).record_cost(
-        CONNECTION_COST_FACTOR * tls.handshake_s
-    )
+    bucket = scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address)
+    bucket.record_cost(CONNECTION_COST_FACTOR * tls.handshake_s)

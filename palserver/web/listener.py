@@ -68,6 +68,21 @@ def raise_descriptor_limit() -> int:
     return max_sockets
 
 
+def _choose_keepalive_limit(node: ServerNode, max_sockets: int) -> int:
+    """Return the configured keep-alive connection limit, capped by the available descriptors."""
+    available = max_sockets - min(TRANSIENT_DESCRIPTORS, max_sockets // 4)
+    requested = node.settings.max_connections or available
+    if requested > available:
+        log.warning(
+            "%s is %d, but the open file limit only allows %d. Raise the limit with"
+            " ulimit -n, or with LimitNOFILE= under systemd.",
+            replace_flags_with_ini_keys("--max-connections", node.settings),
+            requested,
+            available,
+        )
+    return min(available, requested)
+
+
 class WebServer:
     """Manages a node's listening sockets and client connections.
 
@@ -77,18 +92,9 @@ class WebServer:
 
     def __init__(self, node: ServerNode, max_sockets: int, run_command: CommandHandler) -> None:
         """Configure uvicorn and the connection tracking for up to ``max_sockets`` clients."""
-        self.node, self._max_sockets = node, max_sockets
-        self.max_keepalive = max_sockets - min(TRANSIENT_DESCRIPTORS, max_sockets // 4)
-        requested = node.settings.max_connections or self.max_keepalive
-        if requested > self.max_keepalive:
-            log.warning(
-                "%s is %d, but the limit on open files allows %d. Raise that limit:"
-                " ulimit -n, or LimitNOFILE= for systemd.",
-                replace_flags_with_ini_keys("--max-connections", node.settings),
-                requested,
-                self.max_keepalive,
-            )
-        self.max_keepalive = min(self.max_keepalive, requested)
+        self.node = node
+        self._max_sockets = max_sockets
+        self.max_keepalive = _choose_keepalive_limit(node, max_sockets)
         # Keep-alive connections and their time of last use, least recently used first.
         self._keepalive: OrderedDict[ClientConnection, float] = OrderedDict()
         # New and single-request connections and their start time, oldest first.
@@ -122,10 +128,10 @@ class WebServer:
             # Take the time before sleeping: if the process was suspended, pending input must be
             # read before any connection is considered timed out.
             await asyncio.sleep(1)
-            for conn in [
-                conn for conn in (*self._keepalive, *self._transient) if conn.deadline < now
-            ]:
-                self._abort(conn)
+            all_connections = (*self._keepalive, *self._transient)
+            timed_out = [conn for conn in all_connections if conn.deadline < now]
+            for connection in timed_out:
+                self._abort(connection)
             self._accept_queue.sweep()
             self.scheduler.fair_queue.prune_idle_buckets(time.perf_counter())
             await self._update_adaptive_ttl()
@@ -228,12 +234,8 @@ class WebServer:
 
     @property
     def _free_sockets(self) -> int:
-        return (
-            self._max_sockets
-            - len(self._keepalive)
-            - len(self._transient)
-            - len(self._accept_queue)
-        )
+        in_use = len(self._keepalive) + len(self._transient) + len(self._accept_queue)
+        return self._max_sockets - in_use
 
     def _on_accept(self, sock: socket.socket, peer: tuple[str, int]) -> None:
         if self.node.files.tls:
@@ -262,9 +264,8 @@ class WebServer:
     async def _wait_for_free_descriptor(self) -> None:
         """Wait for a free file descriptor, evicting new connections that send no request."""
         while self._free_sockets <= 0:
-            silent = next(
-                (conn for conn in self._transient if not conn.is_waiting_for_server), None
-            )
+            candidates = (conn for conn in self._transient if not conn.is_waiting_for_server)
+            silent = next(candidates, None)
             if silent and self._transient[silent] < time.monotonic() - EVICT_SILENT_AFTER_S:
                 self._abort(silent)
                 await asyncio.sleep(0)

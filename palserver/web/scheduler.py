@@ -58,9 +58,8 @@ class RequestScheduler:
         self.rejected_count += 1
         # Delay and rate limit the rejection itself, to slow down clients that retry immediately.
         await asyncio.sleep(REJECTION_DELAY_S)
-        await self.wait_for_admission(
-            self.fair_queue.get_bucket(Priority.REJECTION, bucket.address)
-        )
+        rejection_bucket = self.fair_queue.get_bucket(Priority.REJECTION, bucket.address)
+        await self.wait_for_admission(rejection_bucket)
         return False
 
     def on_handshake(self) -> None:
@@ -76,16 +75,16 @@ class RequestScheduler:
 
     def _schedule_slice(self, run_at: float, now: float) -> None:
         """Schedule the next batch of requests for ``run_at``, unless one is due by then."""
-        if run_at < self._next_slice_at and self._next_slice_at > now:
-            if self._next_slice:
-                self._next_slice.cancel()
-            self._next_slice_at = run_at
-            if run_at <= now:
-                self._next_slice = self._loop.call_soon(self._run_slice)
-            else:
-                self._next_slice = self._loop.call_later(
-                    max(run_at - now, MIN_TIMER_S), self._run_slice
-                )
+        if self._next_slice_at <= run_at or self._next_slice_at <= now:
+            return
+        if self._next_slice:
+            self._next_slice.cancel()
+        self._next_slice_at = run_at
+        if run_at <= now:
+            self._next_slice = self._loop.call_soon(self._run_slice)
+        else:
+            delay_s = max(run_at - now, MIN_TIMER_S)
+            self._next_slice = self._loop.call_later(delay_s, self._run_slice)
 
     def _run_slice(self) -> None:
         """Admit a batch of queued requests and reschedule, backing off if storage is lagging."""
@@ -100,7 +99,9 @@ class RequestScheduler:
         if is_lagging:
             self.fair_queue.throttle_all(now)
         next_at = self.fair_queue.run_slice(now)
-        self._schedule_slice(max(next_at, now + STORE_LAG_PAUSE_S) if is_lagging else next_at, now)
+        if is_lagging:
+            next_at = max(next_at, now + STORE_LAG_PAUSE_S)
+        self._schedule_slice(next_at, now)
 
 
 def _resolve(admission: Admission, is_admitted: bool) -> None:  # noqa: FBT001 - a callback

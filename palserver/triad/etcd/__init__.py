@@ -4,6 +4,7 @@ client.py            transactions, reads and watches, with failover between memb
 gateway.py           the HTTP transport for etcd's JSON gateway
 background_loop.py   restart a background job, such as a watch, after etcd errors
 health.py            diagnose etcd problems, and reclaim space when it is full
+advice.py            fixes to suggest when etcd is unavailable
 versions.py          version compatibility and upgrade advice
 tls_probe.py         diagnose certificate mismatches between members
 member_config.py     the members' names, ports and settings

@@ -214,11 +214,9 @@ class EtcdClient:
         # When over quota, etcd 3.4.16 rejects even read-only transactions, so use plain reads.
         first = await self.call("kv/range", ranges[0])
         at_revision = {"revision": get_revision(first)}
-        results = [first, *[await self.call("kv/range", keys | at_revision) for keys in ranges[1:]]]
-        return {
-            "header": first["header"],
-            "responses": [{"response_range": result} for result in results],
-        }
+        rest = [await self.call("kv/range", keys | at_revision) for keys in ranges[1:]]
+        responses = [{"response_range": result} for result in (first, *rest)]
+        return {"header": first["header"], "responses": responses}
 
     async def read_pages(
         self, prefix: str, sizes: Sequence[int] = PAGE_SIZES, *, keys_only: bool = False
@@ -235,11 +233,11 @@ class EtcdClient:
         while has_more:
             request["limit"] = next(limits, sizes[-1])
             response = await self.call("kv/range", request, timeout_s=LONG_TIMEOUT_S)
-            yield (
-                request.setdefault("revision", get_revision(response)),
-                self.parse_entries(response),
-            )
-            if has_more := response.get("more", False):
+            # Pin the later pages to the revision of the first.
+            revision = request.setdefault("revision", get_revision(response))
+            yield revision, self.parse_entries(response)
+            has_more = response.get("more", False)
+            if has_more:  # Continue just past the last key.
                 request["key"] = _to_base64(b64decode(response["kvs"][-1]["key"]) + b"\0")
 
     async def watch(self, prefix: str, after: int) -> AsyncGenerator[list[KeyValue], None]:
@@ -295,7 +293,8 @@ class EtcdClient:
                     if _is_permanent(response):
                         raise response
                     # An error from etcd itself is more informative than a connection failure.
-                    failure = response if response.code or not failure.code else failure
+                    if response.code or not failure.code:
+                        failure = response
                 if done:
                     await asyncio.sleep(RETRY_INTERVAL_S)
             raise failure

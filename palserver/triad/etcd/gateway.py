@@ -166,13 +166,10 @@ def _parse_response(content: bytes | str, status: int) -> Json:
         payload = None
     if isinstance(payload, dict):
         result = payload.get("result", payload)
-        # The list of alarms has no header.
-        if (
-            status == 200
-            and isinstance(result, dict)
-            and (not result or _ETCD_RESPONSE_FIELDS & result.keys())
-        ):
-            return result
+        if status == 200 and isinstance(result, dict):
+            is_from_etcd = not result or _ETCD_RESPONSE_FIELDS & result.keys()
+            if is_from_etcd:
+                return result
         # The error format varies between etcd versions.
         error = payload["error"] if isinstance(payload.get("error"), dict) else payload
         code = error.get("grpc_code", error.get("code"))

@@ -60,14 +60,14 @@ def derive_member_credentials(
     seed = HKDF(SHA256(), 32, None, b"palserver etcd member").derive(server_key.private_bytes_raw())
     key = Ed25519PrivateKey.from_private_bytes(seed)
     ca = _build_trust_anchor(server_key.public_key(), server_key)
-    builder = _new_builder(
-        build_subject("palserver etcd member"), key.public_key(), ca.subject, serial=2
-    )
-    certificate = add_member_extensions(builder, host, server_key.public_key()).sign(
-        server_key, None
-    )
-    keys = [Ed25519PublicKey.from_public_bytes(bytes.fromhex(peer)) for peer in sorted({*trusted})]
-    anchors = b"".join(_build_trust_anchor(peer, server_key).public_bytes(PEM) for peer in keys)
+    subject = build_subject("palserver etcd member")
+    builder = _new_builder(subject, key.public_key(), ca.subject, serial=2)
+    builder = add_member_extensions(builder, host, server_key.public_key())
+    certificate = builder.sign(server_key, None)
+    anchors = b""
+    for hex_key in sorted({*trusted}):
+        public_key = Ed25519PublicKey.from_public_bytes(bytes.fromhex(hex_key))
+        anchors += _build_trust_anchor(public_key, server_key).public_bytes(PEM)
     # With the CA in the chain, a peer's TLS probe can tell a wrong key from a file-based CA.
     return MemberCredentials(anchors, [certificate, ca], key)
 

@@ -75,10 +75,11 @@ def reconcile_members(
     A machine that was only renamed (its public key is unchanged) keeps its current entry, because
     its TLS certificate is only valid for the old host name until it restarts.
     """
-    keys = [member.public_key for member in current]
-    return [
-        current[keys.index(e.public_key)] if keys.count(e.public_key) == 1 else e for e in licensed
-    ]
+    members = []
+    for member in licensed:
+        same_key = [old for old in current if old.public_key == member.public_key]
+        members.append(same_key[0] if len(same_key) == 1 else member)
+    return members
 
 
 def listen_address(host: str) -> str:

@@ -53,12 +53,14 @@ def warnings(versions: Mapping[str, str]) -> Iterator[str]:
     """Yield warnings about unsafe or mixed etcd versions, given each member's version by URL."""
     for version in sorted({*versions.values()}.intersection(CORRUPTING_VERSIONS)):
         yield f"etcd {version} can corrupt its data when it crashes. {_upgrade_advice(version)}"
-    if len(minors := sorted(set(map(_minor_version, versions.values())))) > 1:
-        following = _next_minor(minors[0])
-        what = "run different versions" if minors[-1] == following else "cannot run together"
+    minors = sorted(set(map(_minor_version, versions.values())))
+    if len(minors) > 1:
+        target = _next_minor(minors[0])
+        mismatch = "different" if minors[-1] == target else "incompatible"
         yield (
-            f"The etcd members {what}: {_format_member_versions(versions)}. Bring all to the latest release of"
-            f" {_format_version(following)} before any goes further: etcd cannot skip a minor version."
+            f"The etcd members run {mismatch} versions: {_format_member_versions(versions)}."
+            f" Move all of them to the latest {_format_version(target)} release before upgrading"
+            " further, because etcd cannot skip a minor version."
         )
 
 
@@ -66,32 +68,30 @@ def advice(versions: Collection[str]) -> Iterator[str]:
     """Yield an upgrade recommendation for each etcd version that works but is outdated."""
     for version in sorted({*versions}.difference(CORRUPTING_VERSIONS)):
         if _parse_version(version) < MIN_RECOMMENDED_VERSION:
-            why = (
-                "can lose events"
-                if _minor_version(version) == MIN_RECOMMENDED_VERSION[:2]
-                else "gets no more corrections"
-            )
-            yield f"etcd {version} works, but {why}. {_upgrade_advice(version)}"
+            is_maintained = _minor_version(version) == MIN_RECOMMENDED_VERSION[:2]
+            drawback = "can lose events" if is_maintained else "no longer receives fixes"
+            yield f"etcd {version} works, but {drawback}. {_upgrade_advice(version)}"
 
 
 def check_compatible(local: str, peers: Mapping[str, ReportedVersions]) -> None:
     """Raise PalError if the ``local`` etcd version cannot safely join the running peers."""
     if not local or not peers:
         return
-    minors = [_minor_version(local), *(_minor_version(peer.member) for peer in peers.values())]
-    agreed = max(_minor_version(peer.cluster) for peer in peers.values())
-    if _minor_version(local) < agreed:
-        why = f"their cluster takes no member older than {_format_version(agreed)}"
-        target = agreed
-    elif any(max(minors[0], peer) > _next_minor(min(minors[0], peer)) for peer in minors):
-        why = "etcd cannot skip a minor version"
-        target = _next_minor(min(minors))
+    local_minor = _minor_version(local)
+    peer_minors = [_minor_version(peer.member) for peer in peers.values()]
+    cluster_minor = max(_minor_version(peer.cluster) for peer in peers.values())
+    if local_minor < cluster_minor:
+        reason = f"their cluster requires {_format_version(cluster_minor)} or later"
+        target = cluster_minor
+    elif any(_skips_minor_version(local_minor, minor) for minor in peer_minors):
+        reason = "etcd cannot skip a minor version"
+        target = _next_minor(min(local_minor, *peer_minors))
     else:
         return
     running = _format_member_versions({host: peer.member for host, peer in peers.items()})
     raise PalError(
-        f"its program is etcd {local}, they run {running}, and {why}.",
-        advice=f"Install the latest release of etcd {_format_version(target)} on this machine.",
+        f"etcd {local} is installed, but the other members run {running}, and {reason}.",
+        advice=f"Install the latest etcd {_format_version(target)} release on this machine.",
     )
 
 
@@ -101,12 +101,14 @@ def explain_ed25519(version_output: str) -> str:
     The support comes from Go 1.13, so some Linux distributions' builds of older versions have it.
     """
     version = extract_version(version_output.partition("\n")[0])
-    go = _find_go_minor(version_output)
-    if not version or _parse_version(version) >= MIN_ED25519_VERSION or (go and int(go[1]) >= 13):
+    go_match = _find_go_minor(version_output)
+    has_recent_go = go_match and int(go_match[1]) >= 13
+    if not version or _parse_version(version) >= MIN_ED25519_VERSION or has_recent_go:
         return ""
     return (
         f"etcd {version} cannot read Ed25519 certificates, which the servers derive from their"
-        f" keys. Install etcd {_format_version(MIN_ED25519_VERSION)} or later, best the latest release of 3.5."
+        f" keys. Install etcd {_format_version(MIN_ED25519_VERSION)} or later, preferably the"
+        " latest 3.5 release."
     )
 
 
@@ -170,6 +172,10 @@ def _minor_version(version: str) -> tuple[int, ...]:
 
 def _next_minor(minor: tuple[int, ...]) -> tuple[int, ...]:
     return minor[0], minor[1] + 1
+
+
+def _skips_minor_version(first: tuple[int, ...], second: tuple[int, ...]) -> bool:
+    return max(first, second) > _next_minor(min(first, second))
 
 
 def _format_version(version: tuple[int, ...]) -> str:

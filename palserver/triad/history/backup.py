@@ -69,11 +69,8 @@ class HistoryBackup:
             self._changed.clear()
             written_bytes = await self.sync()
             needs_retry = self._dirty_since is not None and not self._changed.is_set()
-            await asyncio.sleep(
-                RETRY_INTERVAL_S
-                if needs_retry
-                else max(MIN_SYNC_INTERVAL_S, written_bytes / MAX_BYTES_PER_S)
-            )
+            rate_limit_s = max(MIN_SYNC_INTERVAL_S, written_bytes / MAX_BYTES_PER_S)
+            await asyncio.sleep(RETRY_INTERVAL_S if needs_retry else rate_limit_s)
             try:
                 async with asyncio.timeout(HOUR_S):
                     if self._dirty_since is None:
@@ -134,10 +131,12 @@ class HistoryBackup:
         days = sorted({*keys_by_day, *weights})
         for day in days[: -RETENTION.days - 1]:
             await self._delete(keys_by_day[day])
-        for day in filter(weights.__contains__, reversed(days[-RETENTION.days - 1 :])):
+        local_days = [day for day in days[-RETENTION.days - 1 :] if day in weights]
+        for day in reversed(local_days):
             version_prefix = f"{backup_prefix}{day}/{weights[day]:020.0f}/"
             if f"{version_prefix}0" not in keys:
                 written_bytes += await self._upload_day(version_prefix, history_id, day)
+            # Weights are zero-padded, so this day's older versions sort before the current one.
             await self._delete(
                 [key for key in keys_by_day[day] if backup_prefix < key < version_prefix]
             )
@@ -214,13 +213,14 @@ def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
     users = dict[tuple[str, str], UsageRow]()
     for parts in days:
         for row in _decode_day(parts):
+            key = row.feature, row.user
             if row.user == ALL_USERS:
                 totals.append(row)
-            elif previous := users.get(row[1:3]):
-                sums = [one + other for one, other in zip(row[5:], previous[5:], strict=True)]
-                users[row[1:3]] = UsageRow._make([*row[:3], max(row.peak, previous.peak), 0, *sums])
+            elif previous := users.get(key):
+                sums = [a + b for a, b in zip(row.counters, previous.counters, strict=True)]
+                users[key] = row.with_counters(sums, peak=max(row.peak, previous.peak))
             else:
-                users[row[1:3]] = row
+                users[key] = row
     return [*totals, *users.values()]
 
 
@@ -233,8 +233,9 @@ def _decode_day(parts: Iterable[bytes]) -> Iterable[UsageRow]:
     rows: dict[tuple[str, str], UsageRow] = {}
     for part in parts:
         for row in map(UsageRow._make, json.loads(zlib.decompress(part))):
-            previous = rows.get(row[1:3])
-            rows[row[1:3]] = UsageRow._make(map(max, row, previous)) if previous else row
+            key = row.feature, row.user
+            previous = rows.get(key)
+            rows[key] = UsageRow._make(map(max, row, previous)) if previous else row
     return rows.values()
 
 

@@ -28,7 +28,6 @@ class HistoryCollector:
         """Set up the etcd backups for ``file``, the usage history of the server ``name``."""
         self._etcd = etcd
         self._file = file
-        self._name = name
         # A server that once ran standalone also backs up a snapshot of its history from that time,
         # which lets reports detect usage that was duplicated by cloning the server.
         self._standalone_snapshot = HistoryDatabase(
@@ -74,9 +73,13 @@ class HistoryCollector:
         Returns:
             The peers' rows, and a map from history ID to server name for all complete backups.
         """
-        rows = [UsageRow._make(row) for each in responses.values() for row in each.get("rows", ())]
-        responders = {each["id"]: name for name, each in responses.items()}
-        included = [(e["id"], max(since, e.get("first_day", oldest))) for e in responses.values()]
+        rows: list[UsageRow] = []
+        responders = {}
+        included = []
+        for name, response in responses.items():
+            rows += map(UsageRow._make, response.get("rows", ()))
+            responders[response["id"]] = name
+            included.append((response["id"], max(since, response.get("first_day", oldest))))
         path = self._file.path
         backup_rows = list[UsageRow]()
         try:
@@ -114,7 +117,9 @@ class HistoryCollector:
         rows: list[UsageRow] = []
         for histories in clones.values():
             if len(histories) > 1:
-                rows += offset_duplicates(
-                    [await read_backup(self._etcd, path, *each, until) for each in histories]
-                )
+                snapshots = [
+                    await read_backup(self._etcd, path, history_id, since, until)
+                    for history_id, since in histories
+                ]
+                rows += offset_duplicates(snapshots)
         return rows

@@ -1,6 +1,7 @@
 """The etcd member that palserver runs as a child process.
 
 supervisor.py          start, monitor and restart the etcd process
+etcd_log.py            read etcd's log, and diagnose the failures in it
 membership.py          replace a lost member in a running cluster
 divergence_monitor.py  compare the local member's data with its peers'
 divergence.py          decide whether two members have diverged, without I/O

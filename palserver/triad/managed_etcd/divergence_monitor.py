@@ -131,11 +131,11 @@ class DivergenceMonitor:
         async with self._lock:
             prefix = self.get_prefix()
             state = await _read_state(etcd, local, prefix) if prefix else None
-            peer_states = await self._compare_checkpoints(
-                etcd, local, peers, state or await self._load_state()
-            )
-            # A new checkpoint could hide a conflict, by replacing the one that a peer is missing.
-            if state and state.is_linearizable and peer_states and not self._checkpoint_conflicts:
+            last_known_state = state or await self._load_state()
+            peer_states = await self._compare_checkpoints(etcd, local, peers, last_known_state)
+            # A new checkpoint could hide a conflict by overwriting the one that a peer is missing.
+            peers_agree = peer_states and not self._checkpoint_conflicts
+            if state and state.is_linearizable and peers_agree:
                 state = await _write_checkpoint(etcd, local, state)
             is_saved = state is not None and await self._save_state(state)
         has_quorum = any(read and read.is_linearizable for read in (state, *peer_states.values()))
@@ -210,11 +210,9 @@ class DivergenceMonitor:
         if not all(matches.values()):  # Confirm a mismatch with a second read.
             matches = await _match_hashes(local, peers, tls)
         # Compaction can make the hashes incomparable. Such a peer keeps its previous result.
-        self._hash_conflicts = {
-            peer.name
-            for peer in peers
-            if not matches.get(peer, peer.name not in self._hash_conflicts)
-        }
+        mismatched = {peer.name for peer, is_match in matches.items() if not is_match}
+        incomparable = {peer.name for peer in peers if peer not in matches}
+        self._hash_conflicts = mismatched | (self._hash_conflicts & incomparable)
 
     async def _load_state(self) -> MemberState | None:
         """Load the local etcd member's last saved state, or None if it is missing or invalid."""
