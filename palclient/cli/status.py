@@ -27,6 +27,7 @@ from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.grouping import group_by_message
 
 WATCH_INTERVAL_S = 2.0
 
@@ -197,9 +198,9 @@ def _read_saved_report(options: argparse.Namespace) -> StatusReport:
 
 
 def _print_warnings(triad: TriadStatus) -> None:
-    for node in triad.nodes:
-        for _, text in node.warnings:
-            print_message(f"warning: {node.endpoint}: {text}")
+    warnings = [(node.endpoint, text) for node in triad.nodes for _, text in node.warnings]
+    for line in group_by_message(warnings):
+        print_message(f"warning: {line}")
 
 
 def _print_status(triad: TriadStatus, *, is_from_file: bool) -> None:

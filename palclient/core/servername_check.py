@@ -15,6 +15,8 @@ from palclient.models import ROLES, Endpoint, NodeStatus, Role, ServerName
 from palclient.text.lexical import normalize_host
 from palclient.values import Value
 
+NOT_JOINED = "has not joined this triad, and has no quorum"
+
 _ORDINALS = ("first", "second", "third")
 # Outcomes of a request that got a response, but not from a usable license server.
 _INVALID_RESPONSE_OUTCOMES = {
@@ -259,7 +261,7 @@ def _check_entry(
         else:
             mismatch = MismatchKind.NO_ANSWER
             message = f"{entry} {failure}"
-    elif triad is not None and node.cluster != triad.cluster:
+    elif triad is not None and node.cluster != triad.cluster and not _are_forming(node, triad):
         mismatch = MismatchKind.OTHER_TRIAD
         explanation = _explain_missing_member(entry, node, names, expected_name)
         message = explanation or f"{entry} belongs to another triad{hint}"
@@ -286,6 +288,14 @@ def _check_entry(
     return ServerNameFinding(mismatch=mismatch, position=position, message=message)
 
 
+def _are_forming(first: NodeStatus, second: NodeStatus) -> bool:
+    """Return whether two servers belong to the same new triad, which has no cluster ID yet."""
+    lists_same_members = len(first.triad) > 1 and first.triad == second.triad
+    return lists_same_members and all(
+        node.state in _DISCONNECTED_STATES and not node.term for node in (first, second)
+    )
+
+
 def _explain_missing_member(
     entry: Endpoint, node: NodeStatus, member_names: tuple[str, ...], expected_name: str
 ) -> str | None:
@@ -296,7 +306,7 @@ def _explain_missing_member(
     lists_same_members = len(member_names) > 1 and node.triad == member_names
     if lists_same_members and node.state in _DISCONNECTED_STATES:
         # A new server has a random cluster ID until it connects to etcd.
-        return f"{entry} has not joined this triad, and has no quorum"
+        return f"{entry} {NOT_JOINED}"
     if expected_name == str(entry):
         return (
             f"{entry} belongs to another triad or is still running standalone, although this triad"

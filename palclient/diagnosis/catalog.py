@@ -185,6 +185,10 @@ ORDER = CheckDefinition(
             f"{_CORRECT_NAMES} If it is already correct, start that server with this triad's"
             " license, or resolve its warnings."
         ),
+        "not-joined": _failure(
+            "This server has not connected to its peers yet. See PAL-D11 for the cause.",
+            reported_as=MismatchKind.OTHER_TRIAD.value,
+        ),
         MismatchKind.SAME_SERVER.value: _failure(_CORRECT_NAMES),
         MismatchKind.PART_OF_TRIAD.value: _failure(
             "List all three servers in SERVERNAME so that clients can fail over."

@@ -7,7 +7,12 @@ from datetime import datetime, timedelta
 
 from palclient.core.error_messages import has_specific_cause, has_storage_failure
 from palclient.core.flow import SHORT_TIMEOUT_DETAIL, FailureKind
-from palclient.core.servername_check import MismatchKind, compare_configuration, compare_links
+from palclient.core.servername_check import (
+    NOT_JOINED,
+    MismatchKind,
+    compare_configuration,
+    compare_links,
+)
 from palclient.core.ttl_check import min_safe_ttl_s, survives_failover
 from palclient.diagnosis import catalog
 from palclient.diagnosis.catalog import CheckDefinition, Verdict
@@ -18,6 +23,7 @@ from palclient.licenses.file.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.grouping import group_by_message
 from palclient.values import Value
 
 SLOW_RESPONSE_S = 0.5
@@ -352,7 +358,7 @@ def _check_order(data: DiagnosticData) -> Assessment:
     # that concern host names, ports and responses.
     order_reason_codes = catalog.ORDER.reasons
     findings = [
-        (finding.mismatch.value, finding.message)
+        ("not-joined" if NOT_JOINED in finding.message else finding.mismatch.value, finding.message)
         for finding in data.mismatches
         if finding.mismatch.value in order_reason_codes
     ]
@@ -382,13 +388,13 @@ def _check_agreement(data: DiagnosticData) -> Assessment:
     """Check that the reachable servers have the same data, settings and software version."""
     nodes = [node for node in data.nodes if node.reachable]
     divergence_warnings = [
-        (kind, f"{node.endpoint}: {text}")
+        (node.endpoint, text)
         for node in nodes
         for kind, text in node.warnings
         if kind == "etcd-diverged"
     ]
     if divergence_warnings:
-        return "", divergence_warnings
+        return "", [("etcd-diverged", line) for line in group_by_message(divergence_warnings)]
     if len({node.cluster for node in nodes}) != 1 or len(nodes) < 2:
         return SkippedCheck(message="fewer than two servers from the same triad responded")
     findings = _compare_settings(nodes)
@@ -445,6 +451,8 @@ def _find_quorum_problems(
     data: DiagnosticData, nodes: Iterable[NodeStatus]
 ) -> Iterator[tuple[str, str]]:
     """Yield a reason code and message for each server that is not part of the quorum."""
+    specific_causes = []
+    missing_peers = []
     for node in nodes:
         if not node.reachable:
             yield "down", f"{node.endpoint}: {node.detail}"
@@ -457,9 +465,13 @@ def _find_quorum_problems(
             is_standalone = len(node.triad) == 1  # `triad` lists the cluster's members.
             if is_standalone or has_specific_cause(cause):
                 # The server has a problem of its own, as opposed to missing peers.
-                yield "named-cause", f"{node.endpoint}: {cause or 'it grants no seats'}"
+                specific_causes.append((node.endpoint, cause or "it grants no seats"))
             else:
-                yield "no-quorum", f"{node.endpoint}: {cause or 'it has no quorum'}"
+                missing_peers.append((node.endpoint, cause or "it has no quorum"))
+    for line in group_by_message(specific_causes):
+        yield "named-cause", line
+    for line in group_by_message(missing_peers):
+        yield "no-quorum", line
 
 
 def _check_master(data: DiagnosticData) -> Assessment:
@@ -643,10 +655,20 @@ def _check_warnings(data: DiagnosticData) -> Assessment:
         return _SKIPPED_FOR_FLEXNET if data.flexnet is not None else _NO_RESPONSE
     unique_advice = dict.fromkeys(text for node in data.nodes for text in node.advice)
     summary = "none" + "".join(f". Advice: {text.rstrip('.')}" for text in unique_advice)
-    findings = [
-        ("warning", f"{node.endpoint}: {text}") for node in data.nodes for _, text in node.warnings
+    quorum_causes = [
+        data.reasons.get(node.endpoint, "") for node in data.nodes if node.state == "no_quorum"
     ]
-    return summary, findings
+    warnings = []
+    for node in data.nodes:
+        for kind, text in node.warnings:
+            # Refer to an earlier check instead of repeating its message.
+            if kind == "etcd-diverged":
+                warnings.append((node.endpoint, f"see {catalog.AGREEMENT.code}"))
+            elif any(text in cause for cause in quorum_causes):
+                warnings.append((node.endpoint, f"see {catalog.QUORUM.code}"))
+            else:
+                warnings.append((node.endpoint, text))
+    return summary, [("warning", line) for line in group_by_message(warnings)]
 
 
 CHECKS: tuple[tuple[CheckDefinition, Callable[[DiagnosticData], Assessment]], ...] = (

@@ -6,4 +6,5 @@ lexical.py      whitespace, line endings, hosts and ports
 pem.py          read keys and certificates
 diagnostics.py  collect and format errors and warnings
 excerpt.py      quote untrusted text safely in messages
+grouping.py     merge identical messages from several servers
 """

@@ -5,10 +5,11 @@ from datetime import UTC, datetime
 import pytest
 
 from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
-from palclient.cli.status import _explain_no_master, _print_status
+from palclient.cli.status import _explain_no_master, _print_status, _print_warnings
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
-from palclient.models import TriadStatus
+from palclient.diagnosis.doctor import Diagnosis
+from palclient.models import ROLES, TriadStatus
 from palserver.model.long_poll import MasterHint
 from palserver.node.master import READ_ONLY
 from tests.support.virtual.scripted_triad import (
@@ -98,3 +99,44 @@ def test_the_network_is_not_blamed_if_the_restarting_master_responds(primary, ad
     with pytest.raises(CheckoutTimeout) as caught:
         triad.checkout(timeout_s=2)
     assert caught.value.advice.startswith(advice)
+
+
+def without_quorum(terms):
+    """Return what doctor collects from three servers whose etcd members cannot connect."""
+    config = find_servername(servers=SERVERS)
+    endpoints = config.servername.endpoints
+    nodes = tuple(
+        NodeStatus(
+            endpoint=endpoint,
+            state="no_quorum",
+            role=role,
+            term=term,
+            cluster="formed" if term else f"placeholder of {endpoint}",
+            triad=tuple(SERVERS.split(",")),
+            warnings=(("etcd", CAUSE), ("license", "Shared."), ("store", f"Only {role.value}.")),
+        )
+        for endpoint, role, term in zip(endpoints, ROLES, terms, strict=True)
+    )
+    return DiagnosticData(
+        at=datetime.now(UTC),
+        is_complete=True,
+        config=config,
+        status=TriadStatus(nodes=nodes, master=None),
+        reasons=dict.fromkeys(endpoints, CAUSE),
+    )
+
+
+def test_a_repeated_cause_is_printed_once_with_all_its_servers(capsys):
+    data = without_quorum((0, 0, 0))
+    _print_warnings(data.status)
+    servers = SERVERS.replace(",", ", ")
+    for output in (str(Diagnosis(checks=run_checks(data))), capsys.readouterr().err):
+        assert (output.count(CAUSE), output.count("Shared."), output.count("Only ")) == (1, 1, 3)
+        assert f"{servers}: {CAUSE}" in output
+
+
+@pytest.mark.parametrize("terms, reason", [((0, 0, 0), "no-quorum"), ((1, 1, 0), "other-triad")])
+def test_servername_is_not_blamed_for_servers_that_have_not_joined(terms, reason):
+    failure = Diagnosis(checks=run_checks(without_quorum(terms))).first_failure
+    assert failure.reason == reason
+    assert "SERVERNAME" not in failure.advice
