@@ -1,7 +1,8 @@
-"""The dashboard: a single HTML page and its live updates.
+"""The dashboard: a single HTML page and its live updates, served by `control_api`.
 
-Belongs here: what the page shows. Does not: its server (`control_api`). The page loads nothing from
-elsewhere. Its policy allows only its own script and style, and no HTML that is made from text.
+Modules:
+    snapshot  the current state of nodes, links and pools, as JSON
+    updates   broadcasting changes to open dashboards
 """
 
 from __future__ import annotations
@@ -15,18 +16,21 @@ from importlib.resources import files
 
 @cache
 def read_html() -> bytes:
-    """Return the HTML file."""
+    """Return the dashboard page."""
     return files(__name__).joinpath("index.html").read_bytes()
 
 
 @cache
 def content_security_policy() -> str:
-    """Return the Content-Security-Policy of the page."""
+    """Return the dashboard's Content-Security-Policy header.
+
+    It allows only the page's inline script and style, and forbids building HTML from strings.
+    """
     return "; ".join(
         [
             "default-src 'none'",
-            f"script-src {_hash('script')}",
-            f"style-src {_hash('style')}",
+            f"script-src {_hash_inline_element('script')}",
+            f"style-src {_hash_inline_element('style')}",
             "img-src data:",
             "connect-src 'self'",
             "base-uri 'none'",
@@ -38,7 +42,7 @@ def content_security_policy() -> str:
     )
 
 
-def _hash(element: str) -> str:
-    """Return the hash of the text in the only element of this name."""
+def _hash_inline_element(element: str) -> str:
+    """Return the CSP hash source for the page's only element with this tag."""
     (text,) = re.findall(rf"<{element}>(.*?)</{element}>".encode(), read_html(), re.DOTALL)
     return f"'sha256-{b64encode(sha256(text).digest()).decode('ascii')}'"

@@ -1,4 +1,4 @@
-"""What a triad looks like now: nodes, links and pools, as JSON."""
+"""The current state of a fake triad's nodes, links and pools, as JSON."""
 
 from __future__ import annotations
 
@@ -15,21 +15,19 @@ from fakeserver.triad import FakeTriad
 from palserver.licensing.handlers.usage_report import POSITIONS_PER_FEATURE
 from palserver.model.roles import Role
 
-LOOK_LIMIT_S = 0.25  # a node may be frozen after it was asked, and the others wait for it
+STATUS_TIMEOUT_S = 0.25  # Short, because a node that freezes mid-request delays the whole poll.
 
-HOLDERS_PER_PAGE = 50  # few enough to read on one screen
-POOL_MEMBERS = ("feature", "total", "in_use", "reserved", "queued")
+HOLDERS_PER_PAGE = 50  # Fits on one screen.
+POOL_FIELDS = ("feature", "total", "in_use", "reserved", "queued")
 
 
 def describe_node(
     node: FakeNode, status: Mapping[str, Any] | None, *, requested_at_s: float
 ) -> dict[str, Any]:
-    """Return the state of a node.
+    """Describe a node as JSON for the dashboard and the control API.
 
-    Args:
-        node: the node.
-        status: its own answer to ``GET /v1/status``, if there was one.
-        asked_s: the wall clock before it was asked.
+    ``status`` is its response to ``GET /v1/status``, or None if it did not respond.
+    ``requested_at_s`` is the Unix time of that request, used to estimate clock skew.
     """
     status = status or {}
     return {
@@ -39,25 +37,27 @@ def describe_node(
         "term": status.get("term"),
         "pid": node.pid,
         "clock_ahead_s": _clock_ahead_s(status, requested_at_s),
-        "faults": [to_json(each) for each in node.faults],
-        # Why it ended by itself. The reason is in the last line.
+        "faults": [to_json(fault) for fault in node.faults],
+        # If the process crashed, the last line of its output gives the reason.
         "last_words": "" if node.is_running else node.last_words.rpartition("\n")[2],
     }
 
 
 def read_cluster_state(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | None]:
-    """Return the state of all nodes and links, and the node that serves."""
-    asked_s = wall_s()
+    """Poll every node, and return the dashboard's view of the cluster and the current master."""
+    requested_at_s = wall_s()
+    # Start all status requests before waiting for any. They bypass injected faults.
     requests = [
-        (node, node.looking_inside("/v1/status", timeout=LOOK_LIMIT_S)) for node in triad.nodes
+        (node, node.looking_inside("/v1/status", timeout=STATUS_TIMEOUT_S)) for node in triad.nodes
     ]
-    statuses = {node: find() for node, find in requests}
+    statuses = {node: wait_for_response() for node, wait_for_response in requests}
     master = find_newest_master(statuses)
     state = {
         "servername": triad.servername,
         "master": None if master is None else master.role,
         "nodes": [
-            describe_node(node, status, requested_at_s=asked_s) for node, status in statuses.items()
+            describe_node(node, status, requested_at_s=requested_at_s)
+            for node, status in statuses.items()
         ],
         "links": [
             {"ends": [a.role, b.role], "state": _link_state(a, b)}
@@ -68,20 +68,20 @@ def read_cluster_state(triad: FakeTriad) -> tuple[dict[str, Any], FakeNode | Non
 
 
 def read_pools(master: FakeNode) -> list[dict[str, Any]] | None:
-    """Return how many seats of each pool are in use, without their holders. None if unknown."""
+    """Return each pool's seat counts, or None if the master does not report them."""
     usage = master.inside("/v1/usage") or {}
     if "features" not in usage:
         return None
-    return [{name: pool.get(name, 0) for name in POOL_MEMBERS} for pool in usage["features"]]
+    return [{name: pool.get(name, 0) for name in POOL_FIELDS} for pool in usage["features"]]
 
 
-def _clock_ahead_s(status: Mapping[str, Any], asked_s: float) -> float | None:
-    """Return by how much the node's clock is ahead, in tenths of a second."""
+def _clock_ahead_s(status: Mapping[str, Any], requested_at_s: float) -> float | None:
+    """Estimate how many seconds the node's clock is ahead, to one decimal place."""
     if "server_time" not in status:
         return None
     clock_s = datetime.fromisoformat(status["server_time"]).timestamp()
-    # The node read its clock at some time since it was asked.
-    return round(max(clock_s - wall_s(), 0.0) or min(clock_s - asked_s, 0.0), 1) + 0.0
+    # Any time between the request and now counts as no skew. Adding 0.0 turns -0.0 into 0.0.
+    return round(max(clock_s - wall_s(), 0.0) or min(clock_s - requested_at_s, 0.0), 1) + 0.0
 
 
 def _link_state(a: FakeNode, b: FakeNode) -> str:
@@ -99,36 +99,36 @@ def _link_state(a: FakeNode, b: FakeNode) -> str:
 
 
 def read_holders_page(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:
-    """Return some of the holders of a feature, and the first ones in its queue.
+    """Return one dashboard page of a feature's seat holders, and the front of its wait queue.
 
-    Args:
-        triad: the triad; a node must serve.
-        feature: a feature of the license.
-        after: where to continue, as ``next`` of the last reply; empty for the first ones.
+    ``after`` is the previous page's ``next`` cursor, or empty for the first page. The master's
+    usage report has larger pages, so a cursor is ``POSITION.OFFSET``: the position of a report
+    page, and an offset within it. Requires a running master.
     """
     if feature not in triad.features:
         raise ValueError(f"There is no feature {feature!r:.60}.")
-    begin = POSITIONS_PER_FEATURE * list(triad.features).index(feature)
-    end = begin + POSITIONS_PER_FEATURE
-    position, _, skipped = (after or f"{begin}.0").partition(".")
+    # Each feature has a fixed range of positions in the report, with its queue at the end.
+    range_start = POSITIONS_PER_FEATURE * list(triad.features).index(feature)
+    range_end = range_start + POSITIONS_PER_FEATURE
+    position, _, offset_text = (after or f"{range_start}.0").partition(".")
     usage = triad.usage_page(int(position))
-    pool = _pool(usage, feature)
-    entries, first = [*pool["holders"], *pool["lingering"]], int(skipped)
-    following = None
-    if first + HOLDERS_PER_PAGE < len(entries):
-        following = f"{position}.{first + HOLDERS_PER_PAGE}"
-    elif usage.get("next", end) < end:
-        following = f"{usage['next']}.0"
-    # The queue comes after the last seat.
-    queue = _pool(triad.usage_page(end - 1), feature)["queue"] if pool["queued"] else []
+    pool = _find_pool(usage, feature)
+    entries = [*pool["holders"], *pool["lingering"]]
+    offset = int(offset_text)
+    next_cursor = None
+    if offset + HOLDERS_PER_PAGE < len(entries):
+        next_cursor = f"{position}.{offset + HOLDERS_PER_PAGE}"
+    elif usage.get("next", range_end) < range_end:
+        next_cursor = f"{usage['next']}.0"
+    queue = _find_pool(triad.usage_page(range_end - 1), feature)["queue"] if pool["queued"] else []
     return {
         "feature": feature,
-        "holders": entries[first : first + HOLDERS_PER_PAGE],
-        "next": following,
+        "holders": entries[offset : offset + HOLDERS_PER_PAGE],
+        "next": next_cursor,
         "queue": queue[:HOLDERS_PER_PAGE],
     }
 
 
-def _pool(usage: Mapping[str, Any], feature: str) -> dict[str, Any]:
-    nothing = {"feature": feature, "queued": 0, "holders": [], "lingering": [], "queue": []}
-    return next((pool for pool in usage["features"] if pool["feature"] == feature), nothing)
+def _find_pool(usage: Mapping[str, Any], feature: str) -> dict[str, Any]:
+    empty_pool = {"feature": feature, "queued": 0, "holders": [], "lingering": [], "queue": []}
+    return next((pool for pool in usage["features"] if pool["feature"] == feature), empty_pool)

@@ -1,7 +1,7 @@
-"""Watch a triad while pages are open, and tell each page what has changed.
+"""Poll a fake triad while dashboards are open, and push changes to them as server-sent events.
 
-One thread looks at the triad. Each page has a queue, which a thread of the control port sends. A
-page that does not read is dropped; the browser connects again and gets the whole state.
+One thread polls the triad. Each dashboard has a queue, drained by a control API thread. A dashboard
+that falls behind is disconnected; the browser then reconnects and receives the full state.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from fakeserver.runtime.log_follower import LogFollower
 from fakeserver.triad import FakeTriad
 from palclient.platforms.clock import monotonic
 
-MAX_STREAMS = 4  # a browser has six connections to a server, and needs some for commands
-MAX_UNSENT_MESSAGES = 64  # enough for a few seconds of a failover under load
-ENTRIES_LIMIT = 200  # entries of each kind, kept for new pages and sent at once
-JOURNAL_POLL_S = 0.02  # a person notices 0.1 s
-STATUS_POLL_S = 0.1  # not every change of a state is in the journal
-PING_S = 0.25  # notices a page that was closed, before it is opened again five times
-USAGE_POLL_S = 1.0  # without log entries, only an options file changes the pools
-USAGE_SHARE = 0.1  # part of the time that reading the usage of large pools may take
+MAX_STREAMS = 4  # Browsers allow six connections per server, and commands need some.
+MAX_UNSENT_MESSAGES = 64  # Enough for a few seconds of failover under load.
+MAX_ENTRIES = 200  # Log entries per update, and per category in the history for new dashboards.
+JOURNAL_POLL_INTERVAL_S = 0.02  # Well below the 0.1 s delay that users notice.
+STATUS_POLL_INTERVAL_S = 0.1  # Not every state change appears in the journal.
+PING_INTERVAL_S = 0.25  # Detects closed pages before repeated reloads exhaust MAX_STREAMS.
+USAGE_POLL_INTERVAL_S = 1.0  # Only an options file can change the pools without a log entry.
+USAGE_TIME_FRACTION = 0.1  # The share of time that may be spent reading large pools.
 
 SEAT_PREFIXES = ("OUT:", "IN:", "DENIED:", "QUEUED:", "DEQUEUED:")
-"""How entries about seats begin."""
+"""Prefixes of the log lines that report seat activity."""
 
 
 class EventStream:
-    """What one page is sent: server-sent events, until it is dropped."""
+    """A bounded queue of server-sent events for one dashboard."""
 
     def __init__(self) -> None:
         self._messages: queue.Queue[bytes] = queue.Queue(MAX_UNSENT_MESSAGES)
@@ -47,47 +47,53 @@ class EventStream:
     def __iter__(self) -> Iterator[bytes]:
         while not self.is_dropped:
             try:
-                yield self._messages.get(timeout=PING_S)
+                yield self._messages.get(timeout=PING_INTERVAL_S)
             except queue.Empty:
-                yield b":\n\n"  # a comment
+                yield b":\n\n"  # An SSE comment, sent as a keepalive.
 
     def put(self, message: bytes) -> None:
-        """Send a message, or drop the page if it has not read the earlier ones."""
+        """Queue a message, or disconnect the dashboard if it has fallen too far behind."""
         try:
             self._messages.put_nowait(message)
         except queue.Full:
             self.is_dropped = True
 
     def drop(self) -> None:
-        """End the stream."""
+        """Close the stream and wake its reader."""
         self.is_dropped = True
         self.put(b"")
 
 
 class DashboardBroadcaster:
-    """Tells the open pages what happens to ``triad``, between ``start`` and ``close``."""
+    """Pushes a fake triad's state changes and log entries to all open dashboards."""
 
     def __init__(self, triad: FakeTriad) -> None:
+        """Prepare to broadcast a test cluster's changes to dashboards. Call `start` to begin."""
         self._triad = triad
-        self._streams: list[EventStream] = []
+        self._streams: list[EventStream] = []  # One per open dashboard, guarded by the lock.
         self._lock = Lock()
-        self._wake = Event()
-        self.was_opened = Event()
+        self._wake = Event()  # Wakes the polling thread for a new subscriber or shutdown.
+        self.was_opened = Event()  # Set once the first dashboard has been sent its data.
         self._is_closed = False
-        self._since_s = 0.0
-        self._follower: LogFollower | None = None
-        self._history = {is_seat: deque[Entry](maxlen=ENTRIES_LIMIT) for is_seat in (True, False)}
+        self._log_start_s = 0.0  # Advances when the cluster is reset.
+        self._log_follower: LogFollower | None = None
+        # The recent log entries and latest state, replayed to new subscribers. Seat activity has
+        # its own buffer so that it cannot crowd out other entries.
+        self._history = {is_seat: deque[Entry](maxlen=MAX_ENTRIES) for is_seat in (True, False)}
         self._state: dict[str, Any] = {}
-        self._looked_s = self._usage_due_s = self._usage_read_s = 0.0
-        self._has_old_pools = True
+        # Rate limits for polling, in monotonic time.
+        self._status_polled_at = 0.0
+        self._usage_polled_at = 0.0
+        self._usage_throttled_until = 0.0
+        self._is_usage_stale = True
         self._thread = Thread(target=self._run, name="fakeserver page", daemon=True)
 
     def start(self) -> None:
-        """Start to watch as soon as a page is open."""
+        """Start the polling thread, which is idle until a dashboard connects."""
         self._thread.start()
 
     def close(self) -> None:
-        """Drop all pages."""
+        """Stop polling and disconnect all dashboards."""
         self._is_closed = True
         self._wake.set()
         self._thread.join()
@@ -96,7 +102,7 @@ class DashboardBroadcaster:
 
     @contextmanager
     def subscribe(self) -> Iterator[EventStream | None]:
-        """Return the stream for a new page; None if too many are open."""
+        """Register a dashboard and yield its event stream, or None if at capacity or closed."""
         with self._lock:
             stream = None if len(self._streams) >= MAX_STREAMS or self._is_closed else EventStream()
             if stream is not None:
@@ -110,49 +116,53 @@ class DashboardBroadcaster:
                     self._streams.remove(stream)
 
     def _run(self) -> None:
+        """Broadcast changes to the subscribed dashboards until closed."""
         while not self._is_closed:
             with self._lock:
                 streams = tuple(self._streams)
                 self._wake.clear()
             if streams:
                 self._send_changes(streams)
-            # Without pages, it waits for the first one.
-            self._wake.wait(JOURNAL_POLL_S if streams else None)
+            # With no subscribers, sleep until one connects.
+            self._wake.wait(JOURNAL_POLL_INTERVAL_S if streams else None)
 
     def _send_changes(self, streams: tuple[EventStream, ...]) -> None:
-        """Look at the triad, and send what has changed."""
-        if self._follower is None:
-            self._follower = self._triad.follow()
-        entries = self._follower.new_entries()
-        known = [stream for stream in streams if not stream.is_new]
+        """Send incremental updates to existing subscribers, and the full state to new ones."""
+        if self._log_follower is None:
+            self._log_follower = self._triad.follow()
+        entries = self._log_follower.new_entries()
+        existing_streams = [stream for stream in streams if not stream.is_new]
         if entries:
-            # The nodes may take a while to answer, or be about to end.
-            self._send(known, entries[-ENTRIES_LIMIT:], {})
+            # Send these before polling, since the nodes may be slow or about to exit.
+            self._send(existing_streams, entries[-MAX_ENTRIES:], {})
         for entry in entries:
-            self._history[_is_seat(entry)].append(entry)
-        changed = self._look(has_new_entries=bool(entries))
-        # `reset` may return after its last event was sent.
-        since_s, self._since_s = self._since_s, self._follower.since_s()
-        if changed or since_s != self._since_s:
-            self._send(known, [], changed)
-        new = [stream for stream in streams if stream.is_new]
-        if new:
+            self._history[_is_seat_entry(entry)].append(entry)
+        changed = self._poll_state(has_new_entries=bool(entries))
+        # Resetting the cluster clears the log, possibly after its last entry was already sent.
+        previous_start_s = self._log_start_s
+        self._log_start_s = self._log_follower.since_s()
+        if changed or previous_start_s != self._log_start_s:
+            self._send(existing_streams, [], changed)
+        new_streams = [stream for stream in streams if stream.is_new]
+        if new_streams:
             history = [entry for entries in self._history.values() for entry in entries]
-            self._send(new, history, self._state)
+            self._send(new_streams, history, self._state)
             self.was_opened.set()
 
     def _send(
         self, streams: list[EventStream], entries: list[Entry], state: dict[str, Any]
     ) -> None:
-        assert self._follower is not None
-        epoch_s, since_s = wall_epoch_s(), self._follower.since_s()
+        """Send state and log entries to the given dashboards as one server-sent event."""
+        assert self._log_follower is not None
+        epoch_s = wall_epoch_s()  # The offset from monotonic time to Unix time.
+        log_start_s = self._log_follower.since_s()  # Older entries predate the last reset.
         body = {
             **state,
-            "since_ms": max((since_s + epoch_s) * 1000, 0),
+            "since_ms": max((log_start_s + epoch_s) * 1000, 0),
             "entries": [
-                _entry_json(each, epoch_s)
-                for each in sorted(entries, key=lambda each: each.at_s)
-                if each.at_s >= since_s
+                _format_entry(entry, epoch_s)
+                for entry in sorted(entries, key=lambda entry: entry.at_s)
+                if entry.at_s >= log_start_s
             ],
         }
         message = b"data: %b\n\n" % json.dumps(body, default=str).encode("ascii")
@@ -160,37 +170,49 @@ class DashboardBroadcaster:
             stream.is_new = False
             stream.put(message)
 
-    def _look(self, *, has_new_entries: bool) -> dict[str, Any]:
-        """Return the members of the state that have changed, if it is time to look again."""
+    def _poll_state(self, *, has_new_entries: bool) -> dict[str, Any]:
+        """Refresh the cached cluster state, and return the fields that changed.
+
+        Polling is rate-limited, unless new log entries suggest that something has changed.
+        """
         now_s = monotonic()
-        self._has_old_pools |= has_new_entries
-        if self._state and not has_new_entries and now_s < self._looked_s + STATUS_POLL_S:
+        self._is_usage_stale |= has_new_entries
+        if (
+            self._state
+            and not has_new_entries
+            and now_s < self._status_polled_at + STATUS_POLL_INTERVAL_S
+        ):
             return {}
-        self._looked_s = now_s
+        self._status_polled_at = now_s
         state, master = snapshot.read_cluster_state(self._triad)
         if master is not None:
-            state |= self._read_pools(master, now_s)
+            state |= self._poll_usage(master, now_s)
         changed = {name: new for name, new in state.items() if new != self._state.get(name)}
         self._state |= changed
         return changed
 
-    def _read_pools(self, master: FakeNode, now_s: float) -> dict[str, Any]:
-        """Return the pools if they may have changed, and if reading them is not too expensive."""
-        is_due = self._has_old_pools or now_s >= self._usage_read_s + USAGE_POLL_S
-        if not is_due or now_s < self._usage_due_s:
+    def _poll_usage(self, master: FakeNode, now_s: float) -> dict[str, Any]:
+        """Fetch seat usage from the master if a refresh is due. Otherwise return an empty dict.
+
+        Large pools are slow to read, so each read is followed by a proportionally long pause.
+        """
+        is_due = self._is_usage_stale or now_s >= self._usage_polled_at + USAGE_POLL_INTERVAL_S
+        if not is_due or now_s < self._usage_throttled_until:
             return {}
         pools = snapshot.read_pools(master)
-        self._usage_read_s = monotonic()
-        self._usage_due_s = self._usage_read_s + (self._usage_read_s - now_s) / USAGE_SHARE
-        self._has_old_pools = pools is None
+        self._usage_polled_at = monotonic()
+        self._usage_throttled_until = (
+            self._usage_polled_at + (self._usage_polled_at - now_s) / USAGE_TIME_FRACTION
+        )
+        self._is_usage_stale = pools is None
         return {} if pools is None else {"pools": pools}
 
 
-def _is_seat(entry: Entry) -> bool:
+def _is_seat_entry(entry: Entry) -> bool:
     return entry.name == "log" and str(entry.facts["text"]).startswith(SEAT_PREFIXES)
 
 
-def _entry_json(entry: Entry, epoch_s: float) -> dict[str, Any]:
+def _format_entry(entry: Entry, epoch_s: float) -> dict[str, Any]:
     """Return an entry for the timeline."""
     facts = [
         f"{name}={value:.3g}" if isinstance(value, float) else f"{name}={value}"
@@ -202,7 +224,7 @@ def _entry_json(entry: Entry, epoch_s: float) -> dict[str, Any]:
     return {
         "at_ms": (entry.at_s + epoch_s) * 1000,
         "node": entry.node,
-        "kind": "seat" if _is_seat(entry) else kind,
+        "kind": "seat" if _is_seat_entry(entry) else kind,
         "name": "" if is_log else entry.name,
         "text": str(entry.facts["text"]) if is_log else " ".join(facts),
     }

@@ -1,4 +1,12 @@
-"""The command-line interface, one module per command. Exit codes and ``--json`` match palclient."""
+"""The command-line interface. Exit codes and ``--json`` follow palclient's conventions.
+
+Each module in `COMMANDS` defines ``SUMMARY``, ``add_arguments`` and ``execute``. The rest are:
+
+    arguments         arguments shared by several commands
+    settings_file     the parser and template for ``palserver.ini``
+    service_settings  the platform-independent part of ``palserver service``
+    windows_service   ``palserver service`` on Windows
+"""
 
 from __future__ import annotations
 
@@ -42,11 +50,14 @@ COMMANDS = {
     "etcd-certificates": etcd_certificates,
 }
 
-FAILED, USAGE, NO_SERVER, INTERRUPTED = 1, 2, 5, 130
+EXIT_FAILURE = 1
+EXIT_USAGE = 2
+EXIT_NO_SERVER = 5
+EXIT_INTERRUPTED = 130
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Return the parser of all commands."""
+    """Build the top-level argument parser, with a subparser for each command."""
     parser = RaisingArgumentParser(
         prog="palserver", description="The license server for palclient."
     )
@@ -62,7 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run a command, and return its exit code."""
+    """Run the command in ``argv``, report any expected error, and return the exit code."""
     argv = sys.argv[1:] if argv is None else argv
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)
@@ -70,21 +81,26 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = _parse_args(argv)
         arguments.execute(arguments)
     except PalError as error:
-        code = USAGE if isinstance(error, ConfigError) else FAILED
-        return _fail(error, NO_SERVER if isinstance(error, ServerNotRunningError) else code, argv)
+        code = EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILURE
+        return _report_error(
+            error, EXIT_NO_SERVER if isinstance(error, ServerNotRunningError) else code, argv
+        )
     except ModuleNotFoundError as error:
-        advice = 'Install palclient with its extra "server": pip install ".[server]"'
-        return _fail(PalError(f"palserver needs {error.name}.", advice=advice), USAGE, argv)
+        advice = 'Install palclient with the "server" extra: pip install ".[server]"'
+        return _report_error(
+            PalError(f"palserver needs {error.name}.", advice=advice), EXIT_USAGE, argv
+        )
     except KeyboardInterrupt:
-        return _fail(PalError("Interrupted."), INTERRUPTED, argv)
+        return _report_error(PalError("Interrupted."), EXIT_INTERRUPTED, argv)
     except BrokenPipeError:
-        # Otherwise Python reports it again when it ends.
+        # Discard further output, or Python reports the error again when it flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return FAILED
+        return EXIT_FAILURE
     return 0
 
 
 def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
+    """Parse the command line, warning about paths that a repeated flag overrides."""
     parser = build_parser()
     repeated = RepeatedFlagDetector(parser)
     arguments = parser.parse_args(argv)
@@ -94,7 +110,7 @@ def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
     return arguments
 
 
-def _fail(error: PalError, code: int, argv: Sequence[str]) -> int:
+def _report_error(error: PalError, code: int, argv: Sequence[str]) -> int:
     if "--json" in argv:
         failure = {"error": error.message, "code": error.code, "advice": error.advice}
         print(json.dumps(failure | {"exit_code": code}))

@@ -34,30 +34,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print the result. Raises ConfigError if a start would not serve, or a reread be refused."""
+    """Validate the configuration and print what it would serve.
+
+    Raises ConfigError if the server would grant no seats, or would reject the files on reload.
+    """
     from palserver.config.changes.comparison import FORCE_ADVICE
 
-    folder = reread.find_state_dir(arguments)
-    result = _ask_server(arguments, folder) or _check_here(arguments, folder)
-    if "hold" not in result:  # a running server up to 0.5.0 does not ask its former servers
+    state_dir = reread.find_state_dir(arguments)
+    result = _check_on_server(arguments, state_dir) or _check_locally(arguments, state_dir)
+    # The "hold" field explains why split-brain protection would block checkouts. Servers up to
+    # 0.5.0 do not report it, so compute it here.
+    if "hold" not in result:
         with suppress(PalError):
-            result["hold"] = _check_here(arguments, folder)["hold"]
-    if hold := result.get("hold"):
-        what = "\n".join([*result["problems"], "With these files, no seat would be granted."])
-        raise ConfigError(what, advice=hold)
+            result["hold"] = _check_locally(arguments, state_dir)["hold"]
+    if blocked_reason := result.get("hold"):
+        message = "\n".join([*result["problems"], "With these files, no seat would be granted."])
+        raise ConfigError(message, advice=blocked_reason)
     if result["problems"]:
-        refusal = f"The server that runs with {folder} would refuse these files."
-        raise ConfigError("\n".join(result["problems"]), advice=f"{refusal} {FORCE_ADVICE}")
+        rejection = f"The server using {state_dir} would reject these files."
+        raise ConfigError("\n".join(result["problems"]), advice=f"{rejection} {FORCE_ADVICE}")
     if arguments.json:
         print(json.dumps(result))
     else:
         reread.print_result(result, "Would serve", "Would change")
 
 
-def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] | None:
+def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any] | None:
     """Return what the running server finds with its settings and rights; None without one."""
     try:
-        running = send_command(folder, "served")
+        running = send_command(state_dir, "served")
     except PalError:
         return None
     licenses, given = running["served"]["licenses"], copy(arguments)
@@ -65,14 +70,14 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
         # The flag has only named the server. Passed on, it would hide an edit of state-dir.
         given.state_dir = None
     try:
-        return send_command(folder, "check", flags=run.arguments_to_flags(given))
+        return send_command(state_dir, "check", flags=run.arguments_to_flags(given))
     except ConfigError as error:
         own = {each for name in licenses for each in (Path(name), Path(name).parent)}
         if arguments.config or not arguments.license or not own.isdisjoint(arguments.license):
-            advice = f"The server that runs with {folder} has found this, with its own rights."
+            advice = f"The server that runs with {state_dir} has found this, with its own rights."
             raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
         # Files in another place, such as the administrator's home, may be tried before their copy.
-        result = _check_here(arguments, folder)
+        result = _check_locally(arguments, state_dir)
         result["warnings"].append(
             f"The running server could not use this as it is: {error.message}"
         )
@@ -81,7 +86,8 @@ def _ask_server(arguments: argparse.Namespace, folder: Path) -> dict[str, Any] |
         return None
 
 
-def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
+def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any]:
+    """Validate the files in this process, and predict the impact of a startup or reread."""
     from palserver.config.changes.comparison import ConfigSummary, FeatureCheckouts
     from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ClientUsage, assess_change
@@ -97,7 +103,7 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     from palserver.node.monitors.reread_warnings import read_confirmed, signer_alerts
     from palserver.process import load_server_files
 
-    settings = replace(run.load_settings(arguments), state_dir=folder)
+    settings = replace(run.load_settings(arguments), state_dir=state_dir)
     with reword_errors(settings):
         files = load_server_files(settings)
         settings = fill_derived_settings(settings, files)
@@ -108,38 +114,41 @@ def _check_here(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
         *files.alerts_at(clock.wall_s()),
         *machine.check_loopback_only(files.server, settings.listen, addresses),
         *address_family_alerts(files.single_ip_version_rules, addresses),
-        *OptionsFileTracker(folder).alerts(files),
-        *signer_alerts(read_confirmed(folder), ConfigSummary.from_files(files).signers),
+        *OptionsFileTracker(state_dir).alerts(files),
+        *signer_alerts(read_confirmed(state_dir), ConfigSummary.from_files(files).signers),
     ]
     try:
-        running: dict[str, Any] = send_command(folder, "served")
+        server_info: dict[str, Any] = send_command(state_dir, "served")
     except PalError:
-        judged, standing = _assess_startup(files, settings)
-        alerts += standing
-        # The default folder is this user's, and a service would have another one.
+        impact, startup_alerts = _assess_startup(files, settings)
+        alerts += startup_alerts
+        # Skip the default directory: it depends on the user, so a service would use another.
         if "state_dir" in run.read_explicit_settings(arguments):
-            alerts += check_state_dir_writable(folder)
+            alerts += check_state_dir_writable(state_dir)
     else:
-        if running["key"] and not files.key_path:
-            # A server keeps to the key that it has found at its start.
-            files = load_server_files(replace(settings, server_key=Path(running["key"])))
+        if server_info["key"] and not files.key_path:
+            # A running server keeps using the key file that it found at startup.
+            files = load_server_files(replace(settings, server_key=Path(server_info["key"])))
         if files.load_error:
             raise files.load_error
-        recent_triad = ConfigHistory(folder).recent_triad(clock.wall_s())
-        use = ClientUsage(
-            list(map(FeatureCheckouts._make, running["held"])), recent_triad=recent_triad
+        recent_triad = ConfigHistory(state_dir).recent_triad(clock.wall_s())
+        usage = ClientUsage(
+            list(map(FeatureCheckouts._make, server_info["held"])), recent_triad=recent_triad
         )
-        others = ask_before_start(folder, files, is_running=True)
-        old = ConfigSummary.from_json(running["served"])
-        judged = assess_change(old, ConfigSummary.from_files(files), use, others, clock.wall_s())
-    is_new = reread.is_state_dir_from_file(arguments) and is_unused(folder)
-    if is_new and is_license_locked(files.license, files.server):
+        previous_servers = ask_before_start(state_dir, files, is_running=True)
+        old_config = ConfigSummary.from_json(server_info["served"])
+        impact = assess_change(
+            old_config, ConfigSummary.from_files(files), usage, previous_servers, clock.wall_s()
+        )
+    is_new_state_dir = reread.is_state_dir_from_file(arguments) and is_unused(state_dir)
+    if is_new_state_dir and is_license_locked(files.license, files.server):
         text = (
-            f"A server on this machine serves this license, but not with the state folder {folder}."
-            f" A start with that folder would begin without its seats and history. {reread.MOVED_STATE_DIR_ADVICE}"
+            "A server on this machine already serves this license from another state directory."
+            f" If restarted with {state_dir}, it would lose its checkouts and history."
+            f" {reread.MOVED_STATE_DIR_ADVICE}"
         )
         alerts.append(Alert(kind="files", text=text))
-    return build_config_report(files, judged, alerts)
+    return build_config_report(files, impact, alerts)
 
 
 def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpact, list[Alert]]:
@@ -159,13 +168,17 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
     # A machine that has not served in a triad yet is checked while the old single server still
     # runs, and must not fail the check for that.
     if files.license.is_triad and use.recent_triad and not judged.blocked_reason:
-        judged = judged._replace(blocked_reason=_ask_partners(files, settings.state_dir))
+        judged = judged._replace(blocked_reason=_detect_split_brain(files, settings.state_dir))
     # A start does not refuse harmful files. It warns of them.
     return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)
 
 
-def _ask_partners(files: LoadedFiles, folder: Path) -> str:
-    """Return why the triad of this license would elect no master; empty if it would elect one."""
+def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:
+    """Probe the license's other servers for one that is serving the same seats standalone.
+
+    The cluster would elect no master while such a server runs. Returns a message explaining the
+    conflict, or an empty string if there is none.
+    """
     import asyncio
 
     from palserver.config.split_brain.server_history import ServerIdentity
@@ -177,12 +190,14 @@ def _ask_partners(files: LoadedFiles, folder: Path) -> str:
     )
     from palserver.triad.monitoring.alerts import explain_standalone_conflict
 
-    partners = {
-        ServerIdentity.from_server_line(e).address: e
-        for e in files.license.servers
-        if e != files.server
+    peers = {
+        ServerIdentity.from_server_line(peer).address: peer
+        for peer in files.license.servers
+        if peer != files.server
     }
-    answers = asyncio.run(probe_servers(partners, has_tls=files.tls is not None))
-    cluster = read_triad_cluster(folder)
-    related = [e for e in answers if not is_unrelated_server(e, partners[e.address], cluster)]
+    statuses = asyncio.run(probe_servers(peers, has_tls=files.tls is not None))
+    cluster_id = read_triad_cluster(state_dir)
+    related = [
+        peer for peer in statuses if not is_unrelated_server(peer, peers[peer.address], cluster_id)
+    ]
     return explain_standalone_conflict(find_blocking_standalone_servers(related, files.features))

@@ -19,18 +19,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Write an authority, and a certificate with its key for each host."""
+    """Generate a CA and a certificate and key for each server, so that etcd can use mutual TLS."""
     from palserver.config.files.license_sources import read_unvalidated_license
     from palserver.triad.etcd.certificates import write_missing_certificates
 
-    read = read_unvalidated_license(arguments.license)
-    members = build_members([each.host for each in read.servers])
+    license_file = read_unvalidated_license(arguments.license)
+    members = build_members([server.host for server in license_file.servers])
     try:
-        for written in write_missing_certificates(arguments.folder, members):
-            print(f"Wrote {written}")
+        for path in write_missing_certificates(arguments.folder, members):
+            print(f"Wrote {path}")
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(
-            f"Cannot make certificates in {arguments.folder}: {error}.",
-            advice="Name a new folder, or the one with etcd-ca.pem and etcd-ca.key.",
+            f"Cannot create certificates in {arguments.folder}: {error}.",
+            advice="Specify a new directory, or the one containing etcd-ca.pem and etcd-ca.key.",
         ) from error
-    print("Put etcd-ca.pem and each machine's own file beside its license. Keep etcd-ca.key safe.")
+    print(
+        "Copy etcd-ca.pem and each machine's certificate to its license directory."
+        " Keep etcd-ca.key in a safe place."
+    )

@@ -26,22 +26,22 @@ from palserver.triad.etcd.member_config import (
 
 SUMMARY = "print the configuration file for this machine's etcd member"
 
-TIMEOUT_S = 5.0
+ETCD_TIMEOUT_S = 5.0
 
-_say = partial(print, file=sys.stderr)
+_print_stderr = partial(print, file=sys.stderr)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the flags."""
+    """Add the flags of ``palserver etcd-config``."""
     add = parser.add_argument
     add_license_argument(parser)
     add("--node", choices=ROLES, help="which SERVER line to use (default: this machine's)")
-    for flag, meaning in {
+    for flag, help_text in {
         "--etcd-ca": "CA certificate for the cluster (default: etcd-ca.pem next to the license)",
         "--etcd-cert": "this machine's certificate (default: HOST-etcd.pem next to the license)",
         "--etcd-key": "the certificate's private key, if stored separately",
     }.items():
-        add(flag, metavar="FILE", type=parse_path, help=meaning)
+        add(flag, metavar="FILE", type=parse_path, help=help_text)
     add(
         "--data-dir",
         metavar="DIR",
@@ -62,7 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def port(text: str) -> int:
-    """Read a port that leaves room for five more."""
+    """Parse etcd's base port, leaving room for three members with two ports each."""
     if not 0 < int(text) <= 65_530:
         raise ValueError(text)
     return int(text)
@@ -86,7 +86,7 @@ def execute(arguments: argparse.Namespace) -> None:
     key = arguments.etcd_key or cert
     data_dir = arguments.data_dir or Path("/var/lib/etcd", own.name)
     if arguments.join:
-        asyncio.run(_join(own, members, data_dir, (ca, cert, key)))
+        asyncio.run(_join_cluster(own, members, data_dir, (ca, cert, key)))
     timeout_ms = election_timeout_ms(etcd_lease_ttl_s(read))
     files = {"data_dir": data_dir, "ca": ca, "cert": cert, "key": key}
     configuration = build_member_config(
@@ -97,41 +97,45 @@ def execute(arguments: argparse.Namespace) -> None:
     print("# For longer ones, raise HEARTBEAT_INTERVAL in the license, and print this again.")
     print(*format_yaml(configuration), sep="\n")
     for missing in [each for each in dict.fromkeys([ca, cert, key]) if not each.exists()]:
-        _say(f"{missing} is missing; see `palserver etcd-certificates --help`.")
+        _print_stderr(f"{missing} is missing; see `palserver etcd-certificates --help`.")
     run = [word for each in arguments.license for word in ("--license", each)]
     run += ["--etcd", ",".join(each.url() for each in members)]
     if arguments.etcd_ca or arguments.etcd_cert or arguments.etcd_key:
         run += ["--etcd-ca", ca, "--etcd-cert", cert, "--etcd-key", key]
     run += ["--node", arguments.node] if arguments.node else []
-    _say(f"When etcd runs: palserver run {shlex.join(map(str, run))}")
+    _print_stderr(f"When etcd runs: palserver run {shlex.join(map(str, run))}")
 
 
-async def _join(
-    own: EtcdMember,
+async def _join_cluster(
+    local: EtcdMember,
     members: Sequence[EtcdMember],
     data_dir: Path,
     certificates: tuple[Path, Path, Path],
 ) -> None:
+    """Register this machine with the running etcd cluster, in place of a lost member."""
     from palserver.triad.configuration import load_client_tls
     from palserver.triad.etcd.client import EtcdClient
     from palserver.triad.etcd.versions import query_peers
     from palserver.triad.managed_etcd.membership import replace_lost_member
 
-    # Without this check a member that is merely stopped would remove itself.
+    # A member that still has its data is only stopped, and must not remove itself.
     try:
         if (data_dir / "member").exists():
             raise ConfigError(
-                f"{data_dir} has the data of an etcd member.",
-                advice="To start that member, leave out --join. To replace it, delete this folder.",
+                f"{data_dir} already contains an etcd member's data.",
+                advice="To start that member, omit --join. To replace it, delete this directory.",
             )
     except OSError as error:
-        advice = "Run this command as root, or as the account of etcd."
+        advice = "Run this command as root or as the etcd user."
         raise ConfigError(f"Cannot read {data_dir}: {error.strerror}.", advice=advice) from error
-    others, tls = [each for each in members if each != own], load_client_tls(*certificates)
-    for name, running in sorted((await query_peers(others, tls)).items()):
-        _say(f"{name} runs etcd {running.member}. The new member needs the same minor version.")
-    etcd = EtcdClient([each.url() for each in others], "", timeout_s=TIMEOUT_S, tls=tls)
+    peers = [member for member in members if member != local]
+    tls = load_client_tls(*certificates)
+    for name, versions in sorted((await query_peers(peers, tls)).items()):
+        _print_stderr(
+            f"{name} runs etcd {versions.member}. The new member needs the same minor version."
+        )
+    etcd = EtcdClient([member.url() for member in peers], "", timeout_s=ETCD_TIMEOUT_S, tls=tls)
     try:
-        await replace_lost_member(etcd, own, members, _say)
+        await replace_lost_member(etcd, local, members, _print_stderr)
     finally:
         await etcd.close()

@@ -31,37 +31,49 @@ SUMMARY = "list checkouts, check-ins, borrowing, denials with their causes, and 
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the flags."""
+    """Add the filter and output flags of ``palserver events``."""
     add = parser.add_argument
     add("--user", default="", help="filter by user")
     add("--feature", default="", help="filter by feature")
     add("--denied", action="store_true", help="show only denials")
-    add("--since", metavar="TIME", type=_time, default=0, help=f"start time: {TIME_FORMATS}")
-    add("--until", metavar="TIME", type=_end, default=MAX_TIMESTAMP_US, help="end time")
-    add("--last", metavar="N", type=_count, default=sys.maxsize, help="show only the last N events")
+    add(
+        "--since",
+        metavar="TIME",
+        type=_parse_time_argument,
+        default=0,
+        help=f"start time: {TIME_FORMATS}",
+    )
+    add("--until", metavar="TIME", type=_parse_end_time, default=MAX_TIMESTAMP_US, help="end time")
+    add(
+        "--last",
+        metavar="N",
+        type=_parse_count,
+        default=sys.maxsize,
+        help="show only the last N events",
+    )
     add("--json", action="store_true", help="print the events as JSON")
     add_state_dir_argument(parser)
 
 
-def _time(text: str, *, is_end: bool = False) -> int:
+def _parse_time_argument(text: str, *, is_end: bool = False) -> int:
     try:
         return parse_time(text, time.time(), is_end=is_end)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _end(text: str) -> int:
-    return _time(text, is_end=True)
+def _parse_end_time(text: str) -> int:
+    return _parse_time_argument(text, is_end=True)
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
     if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"must be a whole number above 0, got {text!r}")
+        raise argparse.ArgumentTypeError(f"must be a positive integer, got {text!r}")
     return int(text)
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print the events, the oldest first. The server need not run."""
+    """Print the matching audit events, oldest first, and warn if any could not be read."""
     if arguments.since > arguments.until:
         raise ConfigError("--since is after --until.", advice="Swap them.")
     query = EventQuery(
@@ -72,22 +84,22 @@ def execute(arguments: argparse.Namespace) -> None:
         before_us=arguments.until,
     )
     lines: list[str] = []
-    missing: dict[str, None] = {}
-    for page in _pages(resolve_state_dir(arguments), query, arguments.last):
-        lines += map(_as_json if arguments.json else _as_text, page["events"])
-        missing |= dict.fromkeys(page["missing"])
+    warnings: dict[str, None] = {}  # Used as an ordered set.
+    for page in _fetch_pages(resolve_state_dir(arguments), query, arguments.last):
+        lines += map(_format_json if arguments.json else _format_text, page["events"])
+        warnings |= dict.fromkeys(page["missing"])
     lines.reverse()
-    for sentence in missing:
-        print(f"Warning: {sentence}", file=sys.stderr)
+    for warning in warnings:
+        print(f"Warning: {warning}", file=sys.stderr)
     if arguments.json:
-        print(f'{{"events": [{", ".join(lines)}], "missing": {json.dumps(list(missing))}}}')
+        print(f'{{"events": [{", ".join(lines)}], "missing": {json.dumps(list(warnings))}}}')
     elif lines:
         print("\n".join(lines))
     else:
-        print("No event matches.", file=sys.stderr)
+        print("No matching events.", file=sys.stderr)
 
 
-def _pages(folder: Path, query: EventQuery, left: int) -> Iterator[Mapping[str, Any]]:
+def _fetch_pages(folder: Path, query: EventQuery, left: int) -> Iterator[Mapping[str, Any]]:
     """Yield the events in pages, the newest first, so that no answer is large."""
     while left:
         query = replace(query, limit=min(query.limit, left))
@@ -106,15 +118,16 @@ def _pages(folder: Path, query: EventQuery, left: int) -> Iterator[Mapping[str, 
         query, left = replace(query, before_us=page["events"][-1]["at_us"]), left - query.limit
 
 
-def _as_json(event: Mapping[str, Any]) -> str:
-    members = {name: value for name, value in event.items() if name != "at_us"}
-    return json.dumps({"time": format_utc(event["at_us"] / 1e6), **members})
+def _format_json(event: Mapping[str, Any]) -> str:
+    fields = {name: value for name, value in event.items() if name != "at_us"}
+    return json.dumps({"time": format_utc(event["at_us"] / 1e6), **fields})
 
 
-def _as_text(event: Mapping[str, Any]) -> str:
+def _format_text(event: Mapping[str, Any]) -> str:
     seats = f"({event['seats']} seats) " if event["seats"] > 1 else ""
     return (
         f"{format_local_time(event['at_us'] / 1e6)}  {event['kind']:<8}"
-        f"  {escape_as_word(event['feature'])}  {format_user_host(event)}  {escape_as_word(event['address'])}"
+        f"  {escape_as_word(event['feature'])}  {format_user_host(event)}"
+        f"  {escape_as_word(event['address'])}"
         f"  {seats}{escape_unprintable(event['detail'])}"
     ).rstrip()

@@ -28,12 +28,12 @@ REQUEST_FILE = "request.json"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the arguments."""
+    """Add the arguments of ``palserver init``."""
     add = parser.add_argument
-    meaning = (
+    help_text = (
         f"output directory; an existing {SERVER_KEY_FILE} or {settings_file.SETTINGS_FILE} is kept"
     )
-    add("folder", metavar="DIR", type=parse_path, help=meaning)
+    add("folder", metavar="DIR", type=parse_path, help=help_text)
     add(
         "--name",
         metavar="HOST",
@@ -43,30 +43,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Write the files, and say what comes next."""
-    folder, hostid = arguments.folder, _find_hostid()
+    """Create a new server's key, license request and settings file, and print the next steps."""
+    directory = arguments.folder
+    hostid = _find_hostid()
     name = socket.gethostname() if arguments.name is None else arguments.name
     try:
-        Server(name=name, hostid=hostid, port=arguments.port)
+        Server(name=name, hostid=hostid, port=arguments.port)  # Validate before writing anything.
     except ConfigError as error:
         raise ConfigError(error.message, advice="For example: --name lic1 --port 27000") from None
     try:
-        _make_folder(folder)
-        server = Server(name=name, hostid=hostid, port=arguments.port, key=_keep_key(folder))
-        for file in REQUEST_FILE, _request_file_of(name):
-            (folder / file).write_bytes(server.as_request())
-        flags = _keep_settings(folder / settings_file.SETTINGS_FILE, _find_listen(name))
+        _make_directory(directory)
+        server = Server(
+            name=name, hostid=hostid, port=arguments.port, key=_ensure_server_key(directory)
+        )
+        for filename in REQUEST_FILE, _request_filename(name):
+            (directory / filename).write_bytes(server.as_request())
+        flags = _ensure_settings_file(
+            directory / settings_file.SETTINGS_FILE, _choose_listen_address(name)
+        )
     except OSError as error:
         raise ConfigError(
-            f"Cannot write {error.filename or folder}: {explain(error)}.",
-            advice="Name a folder that you may write, or run this as an administrator.",
+            f"Cannot write {error.filename or directory}: {explain(error)}.",
+            advice="Choose a writable directory, or run this command as an administrator.",
         ) from error
     address = f"{server.port}@{hide_secrets(name)}"
-    print(f"Wrote {folder / REQUEST_FILE} for {address} with the host ID {hostid}.")
-    print(f"Send it to the publisher, and save the license that you get in {folder}.")
-    copy = _request_file_of(hide_secrets(name))
-    print(f"For a triad, send its copy {copy} with those of the other two.")
-    print(f"Then start the server, as an administrator:\n\n    {_next_command(flags)}")
+    print(f"Wrote {directory / REQUEST_FILE} for {address} with the host ID {hostid}.")
+    print(f"Send it to the publisher, and save the license you receive in {directory}.")
+    copy_name = _request_filename(hide_secrets(name))
+    print(f"For a triad, send the copy named {copy_name} with the other two servers' requests.")
+    print(f"Then start the server as an administrator:\n\n    {_format_install_command(flags)}")
 
 
 def _warn(text: str) -> None:
@@ -74,54 +79,62 @@ def _warn(text: str) -> None:
 
 
 def _find_hostid() -> str:
-    for own in machine_ids()[:1]:
-        if own.warning:
-            _warn(own.warning)
-        return own.hostid
-    _warn("This machine has no Ethernet address, so its name is its host ID.")
+    for machine_id in machine_ids()[:1]:
+        if machine_id.warning:
+            _warn(machine_id.warning)
+        return machine_id.hostid
+    _warn("This machine has no Ethernet address, so its host name is used as the host ID.")
     check_single_machine_hostid(hostid := f"HOSTNAME={socket.gethostname()}")
     return hostid
 
 
-def _make_folder(folder: Path) -> None:
-    if not folder.is_dir():
-        folder.mkdir(parents=True)
-        folder.chmod(0o755)  # whatever the umask, the account of a service must enter it
+def _make_directory(directory: Path) -> None:
+    if not directory.is_dir():
+        directory.mkdir(parents=True)
+        directory.chmod(0o755)  # The service account needs access regardless of the umask.
 
 
-def _request_file_of(host: str) -> str:
-    return f"request-{host.replace(':', '_')}.json"  # Windows allows no colon of an IPv6 address
+def _request_filename(host: str) -> str:
+    return f"request-{host.replace(':', '_')}.json"  # Windows forbids colons, as in IPv6.
 
 
-def _keep_key(folder: Path) -> str:
-    """Return the public key of the folder, which gets one if it has none."""
-    file = folder / SERVER_KEY_FILE
+def _ensure_server_key(directory: Path) -> str:
+    """Generate the server's signing key unless it exists, and return the public key in hex."""
+    file = directory / SERVER_KEY_FILE
     if os.path.lexists(file):
         try:
             key = read_key(str(file))
         except ConfigError as error:
-            advice = "It is kept. For a new key, which needs a new license, move this file away."
+            advice = (
+                "The file was not changed. To generate a new key, move it elsewhere."
+                " A new key requires a new license."
+            )
             if isinstance(error.__cause__, PermissionError):
-                advice = "It is kept. Run this as an administrator."
+                advice = "The file was not changed. Run this command as an administrator."
             raise ConfigError(error.message, advice=advice) from error
         print(f"Kept the key {file}.")
     else:
         write_key(str(file), key := new_key())
-        print(f"Wrote the key {file}. It is secret, and stays on this machine.")
+        print(f"Wrote the key {file}. Keep it secret, and do not copy it off this machine.")
     return key.public.hex()
 
 
-def _find_listen(name: str) -> str | None:
-    """Return the ``--listen`` that a server with this name needs."""
+def _choose_listen_address(name: str) -> str | None:
+    """Return a wildcard ``--listen`` address if the server could not bind to ``name``, or None.
+
+    Also warns if clients may be unable to reach the server by that name.
+    """
     if is_loopback(name) or name.lower() == "localhost":
-        _warn(f"Other computers cannot reach {name}. For them, repeat this with another --name.")
+        _warn(f"Other computers cannot reach {name}. To serve them, rerun with another --name.")
     elif not resolve_local_addresses(name):
-        _warn(f"Here {name} is not a name of this machine. If it is wrong, repeat this command.")
+        _warn(
+            f"{name} does not resolve to this machine. If it is wrong, rerun with another --name."
+        )
         return "0.0.0.0"  # noqa: S104
     return None
 
 
-def _keep_settings(file: Path, listen: str | None) -> list[str]:
+def _ensure_settings_file(file: Path, listen: str | None) -> list[str]:
     """Write the settings unless the file exists, and return the flags of the service."""
     flags = ["--config", str(file)]
     if not os.path.lexists(file):
@@ -139,8 +152,8 @@ def _keep_settings(file: Path, listen: str | None) -> list[str]:
     return [*flags, "--listen", listen] if listen and not has_listen else flags
 
 
-def _next_command(flags: list[str]) -> str:
-    words = [sys.executable if is_frozen() else "palserver", "service", "--install", *flags]
+def _format_install_command(flags: list[str]) -> str:
+    argv = [sys.executable if is_frozen() else "palserver", "service", "--install", *flags]
     if os.name == "nt":
-        return subprocess.list2cmdline(words)
-    return shlex.join([*words, "--user", "palserver"])
+        return subprocess.list2cmdline(argv)
+    return shlex.join([*argv, "--user", "palserver"])

@@ -36,66 +36,72 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Store the hash. A running server passes it on to the others of its triad."""
-    folder = resolve_state_dir(arguments)
-    text = None if arguments.remove else _ask()
-    password = read_password_or_default(folder).with_new_password(text, time.time())
-    done = f"The password is {'removed' if text is None else 'set'}"
+    """Set or remove the web console's password.
+
+    The hash is sent to the server, which replicates it, or saved to disk if the server is stopped.
+    """
+    state_dir = resolve_state_dir(arguments)
+    plaintext = None if arguments.remove else _read_new_password()
+    password_hash = read_password_or_default(state_dir).with_new_password(plaintext, time.time())
+    confirmation = f"The password is {'removed' if plaintext is None else 'set'}"
     try:
-        result = send_command(folder, "password", **asdict(password))
+        result = send_command(state_dir, "password", **asdict(password_hash))
     except ServerNotRunningError:
-        _write(folder, password)
-        print(f"{done} for the state folder {folder}. No server runs with it now.")
+        _save_hash(state_dir, password_hash)
+        print(f"{confirmation} for {state_dir}. No server is currently using this directory.")
         return
-    print(f"{done}, and all sessions of the console have ended.")
-    for sentence in result["missing"]:
-        print(f"Warning: {sentence}", file=sys.stderr)
+    print(f"{confirmation}. All console sessions have been logged out.")
+    for warning in result["missing"]:
+        print(f"Warning: {warning}", file=sys.stderr)
 
 
-def _write(folder: Path, password: PasswordHash) -> None:
+def _save_hash(state_dir: Path, password_hash: PasswordHash) -> None:
     try:
-        make_private_directory(folder)
+        make_private_directory(state_dir)
     except OSError as error:
-        raise ConfigError(f"Cannot use the state folder {folder}: {error.strerror}.") from error
-    write_password(folder, password)
+        raise ConfigError(
+            f"Cannot use the state directory {state_dir}: {error.strerror}."
+        ) from error
+    write_password(state_dir, password_hash)
 
 
-def _ask() -> str:
+def _read_new_password() -> str:
+    """Read and validate a password from a prompt or a pipe. Raises ConfigError."""
     try:
         if sys.stdin.isatty():
-            text = getpass.getpass("New password: ")
-            if text != getpass.getpass("The same again: "):
-                raise ConfigError("The two passwords differ.", advice=_UNCHANGED)
+            password = getpass.getpass("New password: ")
+            if password != getpass.getpass("Confirm password: "):
+                raise ConfigError("The passwords do not match.", advice=_UNCHANGED)
         else:
-            text = (
+            password = (
                 sys.stdin.buffer.readline(8 * MAX_PASSWORD_LENGTH)
                 .decode("utf-8-sig")
                 .rstrip("\r\n")
             )
     except EOFError:
-        text = ""
+        password = ""
     except UnicodeError:
-        raise ConfigError("The password is not in UTF-8.", advice=_UNCHANGED) from None
-    if not MIN_PASSWORD_LENGTH <= len(text.strip()) <= MAX_PASSWORD_LENGTH:
-        wanted = f"A password must have {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters."
-        raise ConfigError(wanted, advice=_UNCHANGED)
-    if any(char < " " for char in text.strip()):
-        wanted = "The password has a control character, which a browser cannot send."
-        raise ConfigError(wanted, advice=_UNCHANGED)
+        raise ConfigError("The password is not valid UTF-8.", advice=_UNCHANGED) from None
+    if not MIN_PASSWORD_LENGTH <= len(password.strip()) <= MAX_PASSWORD_LENGTH:
+        message = f"The password must be {MIN_PASSWORD_LENGTH} to {MAX_PASSWORD_LENGTH} characters."
+        raise ConfigError(message, advice=_UNCHANGED)
+    if any(char < " " for char in password.strip()):
+        message = "The password contains a control character, which a browser cannot send."
+        raise ConfigError(message, advice=_UNCHANGED)
     if not sys.stdin.isatty():
-        for cause in _find_traces_of_shell(text.strip()):
-            advice = "If that is not meant, run `palserver password` without a pipe, and type it."
-            print(f"Warning: {cause} {advice}", file=sys.stderr)
-    return text
+        for warning in _detect_shell_mangling(password.strip()):
+            advice = "If this is unintended, run `palserver password` and type it at the prompt."
+            print(f"Warning: {warning} {advice}", file=sys.stderr)
+    return password
 
 
-def _find_traces_of_shell(text: str) -> Iterator[str]:
-    """Say how a pipe may have changed the password, without quoting it."""
-    # One question mark at the end is more likely that of a question.
-    if "?" in text[:-1] or "\ufffd" in text:
+def _detect_shell_mangling(password: str) -> Iterator[str]:
+    """Yield warnings if a shell may have altered a piped password. They never include it."""
+    # A single trailing question mark is probably intentional.
+    if "?" in password[:-1] or "\ufffd" in password:
         yield (
-            "The password has a question mark. Windows PowerShell pipes one in place of each"
-            " letter outside ASCII."
+            "The password contains a question mark. Windows PowerShell replaces non-ASCII"
+            " characters with question marks when piping."
         )
-    if text[0] == text[-1] and text[0] in "\"'":
-        yield "The quotes around the password are part of it: the echo of cmd keeps them."
+    if password[0] == password[-1] and password[0] in "\"'":
+        yield "The password includes the surrounding quotes, which cmd's `echo` does not strip."

@@ -14,9 +14,11 @@ from palserver.state_dir.admin_channel import send_command
 
 SUMMARY = "release a user's seats"
 
-SIMILAR_SHOWN = 3
+MAX_SUGGESTIONS = 3
 
-_FORCE = "Add --force to free it here. The borrower can still use it until its time ends."
+_FORCE_ADVICE = (
+    "Add --force to release it on the server. The borrower can still use it until it expires."
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,12 +42,12 @@ def execute(arguments: argparse.Namespace) -> None:
         user, _, host = user.rpartition("@")
         result = remove(user=user, host=host)
     who = f"{user}@{host}" if host else user
-    borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE)
+    borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE_ADVICE)
     if not result["removed"]:
         if result["borrowed"]:
             raise borrowed
         advice = "`palclient status --usage` lists the holders."
-        if similar := result["similar"][:SIMILAR_SHOWN]:
+        if similar := result["similar"][:MAX_SUGGESTIONS]:
             names = " or ".join(f'"{one}" on "{on}"' for one, on in similar)
             advice = f"Did you mean {escape_unprintable(names)}?"
         raise PalError(f"{who} holds no seat of {feature}.", advice=advice)

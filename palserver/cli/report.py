@@ -21,23 +21,23 @@ from palserver.triad.replication import local_copy
 
 SUMMARY = "show peak usage, hours and denials by feature, user and day"
 
-# How an earlier report begins, also after a spreadsheet has saved it.
-_REPORT = re.compile(
+# Matches the start of a CSV or HTML report, even if a spreadsheet has resaved it.
+_REPORT_HEADER = re.compile(
     rb'(\xef\xbb\xbf)?"?by"?[,;]"?feature"?[,;]|<!doctype html>.*<title>Use of seats</title>',
     re.DOTALL,
 )
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the flags."""
+    """Add the date range and output format flags of ``palserver report``."""
     parser.add_argument(
         "--since",
         metavar="DATE",
-        type=_day,
+        type=_parse_date,
         help="first day to include, such as 2026-01-31 (default: all history)",
     )
     add = parser.add_argument
-    add("--until", metavar="DATE", type=_day, help="last day to include (default: today)")
+    add("--until", metavar="DATE", type=_parse_date, help="last day to include (default: today)")
     add(
         "--by-group",
         action="store_true",
@@ -49,11 +49,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_state_dir_argument(parser)
 
 
-def _day(text: str) -> str:
+def _parse_date(text: str) -> str:
     try:
         return date.fromisoformat(text).isoformat()
     except ValueError:
-        raise argparse.ArgumentTypeError(f"write a day as 2026-01-31, got {text!r}") from None
+        raise argparse.ArgumentTypeError(
+            f"must be a date such as 2026-01-31, got {text!r}"
+        ) from None
 
 
 def execute(arguments: argparse.Namespace) -> None:
@@ -65,7 +67,7 @@ def execute(arguments: argparse.Namespace) -> None:
     )
     if since > until > "":
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
-    _check_targets(arguments)
+    _check_destinations(arguments)
     options = load_groups(folder) if arguments.by_group else None
     try:
         hosts = has_host_groups(options)
@@ -81,9 +83,9 @@ def execute(arguments: argparse.Namespace) -> None:
         print(f"Warning: {sentence}", file=sys.stderr)
     if arguments.csv is not None:
         # Without the mark Excel reads the file in the system's code page.
-        _write(arguments.csv, format_csv(report), "utf-8-sig")
+        _write_output(arguments.csv, format_csv(report), "utf-8-sig")
     if arguments.html is not None:
-        _write(arguments.html, format_html(report), "utf-8")
+        _write_output(arguments.html, format_html(report), "utf-8")
     if arguments.json:
         members = asdict(report)
         if report.groups is None:
@@ -93,20 +95,21 @@ def execute(arguments: argparse.Namespace) -> None:
         print(format_text(report))
 
 
-def _check_targets(arguments: argparse.Namespace) -> None:
-    """Refuse before anything is written, so that a slip leaves no half of the result."""
+def _check_destinations(arguments: argparse.Namespace) -> None:
+    """Reject conflicting or unsafe output paths up front, so an error leaves no partial output."""
     names = [name for name in (arguments.csv, arguments.html) if name is not None]
-    places = [name if name == "-" else os.path.realpath(name) for name in names]
-    places += ["-"] if arguments.json else []
-    if len(set(places)) < len(places):
-        advice = "Give each form a file of its own; only one can be printed."
-        raise ConfigError("Two forms of the report would go to the same place.", advice=advice)
+    destinations = [name if name == "-" else os.path.realpath(name) for name in names]
+    destinations += ["-"] if arguments.json else []
+    if len(set(destinations)) < len(destinations):
+        advice = "Use a separate file for each format. Only one can go to standard output."
+        raise ConfigError("Two report formats have the same destination.", advice=advice)
     for name in names:
         if name != "-":
-            _refuse_other_file(Path(name))
+            _check_safe_to_overwrite(Path(name))
 
 
-def _write(name: str, text: str, encoding: str) -> None:
+def _write_output(name: str, text: str, encoding: str) -> None:
+    """Write text to the named file, or to standard output if the name is ``-``."""
     if name == "-":
         sys.stdout.buffer.write(text.encode())
         sys.stdout.flush()
@@ -118,17 +121,17 @@ def _write(name: str, text: str, encoding: str) -> None:
     print(f"Wrote {name}", file=sys.stderr)
 
 
-def _refuse_other_file(path: Path) -> None:
-    """Keep a slip from replacing a key, the license or a database."""
+def _check_safe_to_overwrite(path: Path) -> None:
+    """Only allow overwriting an earlier report, so a typo cannot destroy a key or database."""
     try:
         if not path.is_file():
             return
         with path.open("rb") as file:
-            start = file.read(1024)
+            header = file.read(1024)
     except OSError as error:
         raise PalError(f"Cannot write {path}: {error.strerror}.") from error
-    if start and not _REPORT.match(start):
+    if header and not _REPORT_HEADER.match(header):
         raise ConfigError(
             f"{path} exists and is not an earlier report, so it was not replaced.",
-            advice="Name another file, or delete this one.",
+            advice="Choose another file name, or move this file first.",
         )

@@ -19,90 +19,100 @@ from palserver.state_dir.directory import is_unused, last_used_state_dir
 
 SUMMARY = "reload the running server's settings, license, options and certificate"
 MOVED_STATE_DIR_ADVICE = (
-    "If state-dir was changed, name the earlier folder with --state-dir to reach the server. To"
-    " keep the seats and the history, stop the server and move the folder before the next start."
-    " For a service, then repeat `palserver service --install`."
+    "If state-dir was changed, pass the old directory with --state-dir to reach the server. To"
+    " keep its checkouts and history, stop the server and move the directory before restarting."
+    " If it runs as a service, also rerun `palserver service --install`."
 )
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
-    meaning = "reload even if applications would lose seats or clients would be locked out"
-    parser.add_argument("--force", action="store_true", help=meaning)
-    meaning = "the server's settings file, used to find its state directory"
-    parser.add_argument("--config", metavar="FILE", type=parse_path, help=meaning)
+    help_text = "reload even if applications would lose seats or clients would be locked out"
+    parser.add_argument("--force", action="store_true", help=help_text)
+    help_text = "the server's settings file, used to find its state directory"
+    parser.add_argument("--config", metavar="FILE", type=parse_path, help=help_text)
     add_state_dir_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Ask the server, and print what has changed and what it serves now."""
-    folder = find_state_dir(arguments)
-    if is_state_dir_from_file(arguments) and is_unused(folder):
-        what = f"No palserver is running with the state folder {folder}, which is new."
+    """Tell the running server to reload its configuration, and print what changed."""
+    state_dir = find_state_dir(arguments)
+    if is_state_dir_from_file(arguments) and is_unused(state_dir):
+        message = (
+            f"No palserver is running with the state directory {state_dir},"
+            " which has never been used."
+        )
         raise ServerNotRunningError(
-            what, advice=f"{MOVED_STATE_DIR_ADVICE} If no server runs yet, start it."
+            message, advice=f"{MOVED_STATE_DIR_ADVICE} If the server is not running, start it."
         )
     if arguments.config:
-        _check_is_read(arguments.config, folder)
-    result = send_command(folder, "reread", force=arguments.force)
+        _require_server_uses_config(arguments.config, state_dir)
+    result = send_command(state_dir, "reread", force=arguments.force)
     if arguments.json:
         print(json.dumps(result))
     else:
-        print_result(result, "In force", "Changed")
+        print_result(result, "Loaded", "Changed")
 
 
 def find_state_dir(arguments: argparse.Namespace) -> Path:
-    """Return the state folder of the server that the flags and their file mean.
+    """Find the state directory of the server that the command should connect to.
 
-    After an edit of ``state-dir`` in the file, that server still runs with its earlier folder.
+    This is normally the configured one. But if ``state-dir`` was edited in the settings file, the
+    server keeps using its old directory until it restarts, so the last used one is tried as well.
     """
-    named: Path | None = run.read_explicit_settings(arguments).get("state_dir")
-    if named is None:
+    configured: Path | None = run.read_explicit_settings(arguments).get("state_dir")
+    if configured is None:
         return last_used_state_dir()
-    if not arguments.state_dir and not _has_server_of(arguments.config, named):
-        # The account may have no home.
+    if not arguments.state_dir and not _is_server_using_config(arguments.config, configured):
+        # The lookup fails if this account has no home directory.
         with suppress(ConfigError, OSError):
-            if _has_server_of(arguments.config, usual := last_used_state_dir()):
-                return usual
-    return named
+            if _is_server_using_config(arguments.config, last_used := last_used_state_dir()):
+                return last_used
+    return configured
 
 
 def is_state_dir_from_file(arguments: argparse.Namespace) -> bool:
-    """Return whether the state folder comes from the settings file, where it may be edited."""
+    """Return whether the state directory comes from the settings file rather than a flag."""
     return not arguments.state_dir and "state_dir" in run.read_explicit_settings(arguments)
 
 
-def _has_server_of(config: Path, folder: Path) -> bool:
+def _is_server_using_config(config: Path, state_dir: Path) -> bool:
     try:
-        _check_is_read(config, folder)
+        _require_server_uses_config(config, state_dir)
     except PalError:
         return False
     return True
 
 
-def _check_is_read(config: Path, folder: Path) -> None:
-    """Raise ConfigError unless the server reads this file. An edit would seem to be in force."""
-    own = send_command(folder, "served").get("config")
-    if not own or os.path.realpath(own) != os.path.realpath(config):
-        instead = f"but {own}" if own else "nor any other settings file"
+def _require_server_uses_config(config: Path, state_dir: Path) -> None:
+    """Raise ConfigError unless the running server uses this settings file.
+
+    Otherwise a successful reload would wrongly suggest that edits to the file had taken effect.
+    """
+    active_config = send_command(state_dir, "served").get("config")
+    if not active_config or os.path.realpath(active_config) != os.path.realpath(config):
+        actual = f"It reads {active_config}." if active_config else "It has no settings file."
         raise ConfigError(
-            f"The server that runs with {folder} does not read {config}, {instead}.",
-            advice="Nothing was reread. Leave out --config, or name another server with"
-            " --state-dir. To change to this file, start the server with this --config, or give"
-            " that to `palserver service --install`.",
+            f"The server using {state_dir} does not read {config}. {actual}",
+            advice="Nothing was reread. Omit --config, or select another server with --state-dir."
+            " To switch to this file, pass this --config to `palserver run` or"
+            " `palserver service --install`.",
         )
 
 
-def print_result(result: Mapping[str, Any], serves: str, changed: str) -> None:
-    """Print a result under these headings. That of an earlier release has fewer members."""
+def print_result(result: Mapping[str, Any], files_label: str, change_label: str) -> None:
+    """Print the files, seats, changes and warnings reported by a configuration reload or check.
+
+    Some fields are optional because older servers do not send them.
+    """
     paths = [*result.get("licenses", [result["license"]]), result["options"]]
-    print(f"{serves}: {' and '.join(filter(None, paths))}")
-    for seats in result["summary"]:
-        print(seats)
+    print(f"{files_label}: {' and '.join(filter(None, paths))}")
+    for line in result["summary"]:
+        print(line)
     for change in result.get("changes", ()):
-        print(f"{changed}: {change}")
+        print(f"{change_label}: {change}")
     for key, change in result.get("after_restart", {}).items():
-        print(f"Waits for a restart: {key}, {change}.")
+        print(f"Requires a restart: {key}, {change}.")
     for warning in [*result.get("problems", ()), *result["warnings"]]:
         print(f"Warning: {warning}", file=sys.stderr)

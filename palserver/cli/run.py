@@ -31,20 +31,22 @@ from palserver.wire.codec import MAX_REQUESTED_TTL_S
 
 SUMMARY = "run the license server until it is stopped"
 
-SHORTEST_TTL_S = 0.1
-WARN_LIMIT_DAYS = 3650
+MIN_TTL_S = 0.1
+MAX_WARN_DAYS = 3650
 
-OBJECTS_PER_COLLECTION = 20_000
-"""With Python's 700, each batch of requests is searched for garbage while it is still in use."""
+GC_THRESHOLD = 20_000
+"""With Python's default of 700, the collector scans each batch of requests while it is in use."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add a flag for each member of `Settings`."""
+    """Add a flag for each field of `Settings`."""
     add = parser.add_argument
-    meaning = f"settings file with these flags as keys, such as the {settings_file.SETTINGS_FILE} from `init`"
-    add("--config", metavar="FILE", type=parse_path, help=meaning)
+    help_text = (
+        f"read these settings from a file, such as the {settings_file.SETTINGS_FILE} from `init`"
+    )
+    add("--config", metavar="FILE", type=parse_path, help=help_text)
     add_license_argument(parser, required=False)
-    for flag, meaning in {
+    for flag, help_text in {
         "--options": "options file (default: from the VENDOR line, or "
         "VENDOR.opt next to the license)",
         "--server-key": "key for signing responses (default: server.pem next to the license)",
@@ -55,8 +57,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         add(
             flag,
             metavar="FILE",
-            type=key_file if flag == "--access-keys" else parse_path,
-            help=meaning,
+            type=_parse_access_keys_path if flag == "--access-keys" else parse_path,
+            help=help_text,
         )
     add(
         "--allow-plain",
@@ -75,7 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="S",
         type=seconds,
         help="lease TTL: seconds until an unresponsive client's seat is released (default "
-        f"{DEFAULT_TTL_S:g}, or longer with thousands of desktops on TLS)",
+        f"{DEFAULT_TTL_S:g}, or longer with thousands of TLS clients)",
     )
     add(
         "--max-connections",
@@ -115,6 +117,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that configure etcd, which only a three-server cluster needs."""
     group = parser.add_argument_group("triad (three SERVER lines)")
     add = group.add_mutually_exclusive_group().add_argument
     add(
@@ -135,7 +138,7 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="KEY",
         help="prefix for this triad's etcd keys (default /palserver/VENDOR)",
     )
-    for flag, meaning in {
+    for flag, help_text in {
         "--etcd-program": (
             "executable for --with-etcd (default: etcd next to palserver, or on the PATH)"
         ),
@@ -147,107 +150,113 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
         "--etcd-key": "the certificate's private key, if stored separately",
         "--etcd-login": "file containing NAME:PASSWORD, if etcd requires authentication",
     }.items():
-        add(flag, metavar="FILE", type=parse_path, help=meaning)
+        add(flag, metavar="FILE", type=parse_path, help=help_text)
 
 
-def key_file(text: str) -> Path:
-    """Read the path of the access keys. What may be a key itself must get into no message."""
-    has_ending = re.search(r"\.[A-Za-z]{1,4}$", text)
-    is_path = has_ending or any(map(os.path.lexists, (text, os.path.dirname(text).rstrip("/"))))  # noqa: PTH120
+def _parse_access_keys_path(text: str) -> Path:
+    """Parse ``--access-keys``. Reject, without echoing it, a secret passed instead of a path."""
+    has_extension = re.search(r"\.[A-Za-z]{1,4}$", text)
+    is_path = has_extension or any(map(os.path.lexists, (text, os.path.dirname(text).rstrip("/"))))  # noqa: PTH120
     if len(text) >= MIN_SECRET_LENGTH and not is_path:
-        wanted = "must name a file with one key on each line, not a key; there is no such file"
-        raise argparse.ArgumentTypeError(wanted)
+        message = "must be an existing file with one key per line, not a key"
+        raise argparse.ArgumentTypeError(message)
     return parse_path(text)
 
 
 def seconds(text: str) -> float:
-    """Read a ttl."""
-    if not SHORTEST_TTL_S <= float(text) <= MAX_REQUESTED_TTL_S:
+    """Parse a TTL. Argparse shows this function's name in its error: "invalid seconds value"."""
+    if not MIN_TTL_S <= float(text) <= MAX_REQUESTED_TTL_S:
         raise argparse.ArgumentTypeError(
-            f"must be {SHORTEST_TTL_S} to {MAX_REQUESTED_TTL_S:g}, got {text}"
+            f"must be {MIN_TTL_S} to {MAX_REQUESTED_TTL_S:g}, got {text}"
         )
     return float(text)
 
 
 def connections(text: str) -> int:
-    """Read a number of connections."""
+    """Parse ``--max-connections``."""
     if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"must be a whole number from 1, got {text!r}")
+        raise argparse.ArgumentTypeError(f"must be a positive integer, got {text!r}")
     return int(text)
 
 
 def days(text: str) -> int:
-    """Read a number of days."""
-    if not text.isdecimal() or int(text) > WARN_LIMIT_DAYS:
-        wanted = f"a whole number from 0 to {WARN_LIMIT_DAYS}"
-        raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}")
+    """Parse ``--warn-days``."""
+    if not text.isdecimal() or int(text) > MAX_WARN_DAYS:
+        expected = f"an integer from 0 to {MAX_WARN_DAYS}"
+        raise argparse.ArgumentTypeError(f"must be {expected}, got {text!r}")
     return int(text)
 
 
 def address(text: str) -> str:
-    """Read an IP address or network."""
+    """Parse an IP address or network."""
     try:
         return str(ipaddress.ip_network(text))
     except ValueError:
-        wanted = "an IP address or network, such as 192.0.2.7 or 192.0.2.0/24"
-        raise argparse.ArgumentTypeError(f"must be {wanted}, got {text!r}") from None
+        expected = "an IP address or network, such as 192.0.2.7 or 192.0.2.0/24"
+        raise argparse.ArgumentTypeError(f"must be {expected}, got {text!r}") from None
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Return a parser of these flags alone."""
+    """Build a standalone parser for the flags of ``palserver run``."""
     parser = RaisingArgumentParser(prog="palserver run", allow_abbrev=False)
     add_arguments(parser)
     return parser
 
 
-def _given(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return the values of the flags that were given."""
+def _non_default_arguments(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the ``run`` arguments that differ from their defaults."""
     defaults = vars(build_parser().parse_args([]))
     return {k: v for k, v in vars(arguments).items() if k in defaults and v != defaults[k]}
 
 
-def _outrank(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
-    """Join two sets of values. One way to reach etcd also replaces the other way."""
-    gone = {"with_etcd", "etcd_port", "etcd_program"} if "etcd" in higher else set()
-    gone |= {"etcd"} if "with_etcd" in higher else set()
-    return {name: value for name, value in lower.items() if name not in gone} | {**higher}
+def _merge_settings(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply overrides to the base settings. Managed and external etcd replace each other."""
+    dropped = {"with_etcd", "etcd_port", "etcd_program"} if "etcd" in overrides else set()
+    dropped |= {"etcd"} if "with_etcd" in overrides else set()
+    return {name: value for name, value in base.items() if name not in dropped} | {**overrides}
 
 
-def _read_file(given: Mapping[str, Any]) -> dict[str, Any]:
-    return settings_file.read(given["config"], build_parser()) if "config" in given else {}
+def _read_settings_file(cli_values: Mapping[str, Any]) -> dict[str, Any]:
+    return (
+        settings_file.read(cli_values["config"], build_parser()) if "config" in cli_values else {}
+    )
 
 
 def read_explicit_settings(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Return what the flags and their file set, without defaults. Raises ConfigError."""
-    given = _given(arguments)
-    return _outrank(_read_file(given), given)
+    """Return the values set by flags or the settings file, without defaults. Raises ConfigError."""
+    cli_values = _non_default_arguments(arguments)
+    return _merge_settings(_read_settings_file(cli_values), cli_values)
 
 
 def load_settings(arguments: argparse.Namespace) -> Settings:
-    """Return the settings that the flags and their file give. Raises ConfigError."""
-    return _load(_given(arguments), tuple(getattr(arguments, "overridden", ())))
+    """Load the settings from the flags, the settings file and the defaults. Raises ConfigError."""
+    return _resolve_settings(
+        _non_default_arguments(arguments), tuple(getattr(arguments, "overridden", ()))
+    )
 
 
-def _load(
-    given: Mapping[str, Any], overridden: tuple[tuple[str, Path], ...], more: Sequence[str] = ()
+def _resolve_settings(
+    cli_values: Mapping[str, Any],
+    overridden: tuple[tuple[str, Path], ...],
+    more: Sequence[str] = (),
 ) -> Settings:
     """Return the settings of the ``given`` values, and of ``more`` flags that outrank them."""
     if more:
-        further = _given(build_parser().parse_args(more))
+        further = _non_default_arguments(build_parser().parse_args(more))
         # Another file stands for itself, as it would in a service that is installed with it.
-        if further.get("config") not in {None, given.get("config")}:
-            given, overridden = {k: v for k, v in given.items() if k == "state_dir"}, ()
-        given = _outrank(given, further)
-    in_file = _read_file(given)
-    values = _outrank(in_file, given)
-    if "config" in given and "etcd_program" in given and values.get("etcd"):
+        if further.get("config") not in {None, cli_values.get("config")}:
+            cli_values, overridden = {k: v for k, v in cli_values.items() if k == "state_dir"}, ()
+        cli_values = _merge_settings(cli_values, further)
+    in_file = _read_settings_file(cli_values)
+    values = _merge_settings(in_file, cli_values)
+    if "config" in cli_values and "etcd_program" in cli_values and values.get("etcd"):
         del values["etcd_program"]  # `service` has added the flag, and the file has changed since
     if values.get("etcd"):
         values.setdefault("with_etcd", False)
     if "license" not in values:
-        if "config" in given:
+        if "config" in cli_values:
             advice = "For the licenses in the folder of this file, add the line: license = ."
-            raise ConfigError(f"{given['config']} names no license.", advice=advice)
+            raise ConfigError(f"{cli_values['config']} names no license.", advice=advice)
         advice = (
             f"Add --config with the {settings_file.SETTINGS_FILE} of `init`, or --license PATH."
         )
@@ -260,45 +269,48 @@ def _load(
         license=first,
         more_licenses=tuple(others),
         overridden=overridden,
-        origin=SettingsOrigin(given.keys(), replaced_keys, partial(_load, given, overridden)),
+        origin=SettingsOrigin(
+            cli_values.keys(), replaced_keys, partial(_resolve_settings, cli_values, overridden)
+        ),
     )
 
 
 def settings_to_flags(settings: Settings) -> list[str]:
-    """Return the flags that give these settings. What their file says stays in the file."""
+    """Return the flags that reproduce these settings, omitting values from the settings file."""
     values = settings.as_dict()
     if settings.config and settings.origin:
         values = {name: value for name, value in values.items() if name in settings.origin.flags}
-    overridden = [word for flag, value in settings.overridden for word in (flag, str(value))]
-    return [*overridden, *_as_flags(values)]
+    overridden = [arg for flag, value in settings.overridden for arg in (flag, str(value))]
+    return [*overridden, *_format_flags(values)]
 
 
 def arguments_to_flags(arguments: argparse.Namespace) -> list[str]:
-    """Return the flags that were given, with absolute paths."""
-    return _as_flags(_given(arguments))
+    """Convert parsed arguments back to flags, with absolute paths."""
+    return _format_flags(_non_default_arguments(arguments))
 
 
-def _as_flags(values: Mapping[str, Any]) -> list[str]:
+def _format_flags(values: Mapping[str, Any]) -> list[str]:
+    """Convert settings to command-line flags. A list repeats its flag, and True is a bare flag."""
     flags = []
     for name, value in values.items():
         flag = f"--{name.replace('_', '-')}"
-        for each in value if isinstance(value, tuple | list) else (value,):
-            if each is True:
+        for item in value if isinstance(value, tuple | list) else (value,):
+            if item is True:
                 flags.append(flag)
-            elif each is not None and each is not False:
-                flags += [flag, str(each)]
+            elif item is not None and item is not False:
+                flags += [flag, str(item)]
     return flags
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Serve until a signal stops the server."""
+    """Run the server until it receives a termination signal. SIGHUP reloads its configuration."""
     from palserver.process import LicenseServer
 
-    gc.set_threshold(OBJECTS_PER_COLLECTION)
+    gc.set_threshold(GC_THRESHOLD)
     server = LicenseServer(load_settings(arguments), on_ready=systemd.notify_ready)
-    for each in signal.Signals:
-        if each.name in {"SIGINT", "SIGTERM", "SIGBREAK"}:
-            signal.signal(each, lambda *_: server.stop())
-        elif each.name == "SIGHUP":
-            signal.signal(each, lambda *_: server.reread())
+    for signum in signal.Signals:
+        if signum.name in {"SIGINT", "SIGTERM", "SIGBREAK"}:
+            signal.signal(signum, lambda *_: server.stop())
+        elif signum.name == "SIGHUP":
+            signal.signal(signum, lambda *_: server.reread())
     server.run()

@@ -28,7 +28,7 @@ SUMMARY = "print or install a service that runs `palserver run` with these flags
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the flags of ``run``, and those of the service."""
+    """Add the service management flags, followed by all flags of ``palserver run``."""
     action = parser.add_mutually_exclusive_group()
     action.add_argument(
         "--install", action="store_true", help="install the service, and start it now and at boot"
@@ -36,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action.add_argument(
         "--uninstall", action="store_true", help="remove the service but keep its state"
     )
-    # Windows starts the service with it.
+    # Internal: the Windows service manager starts the process with this flag.
     action.add_argument("--hosted", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument(
         "--name", type=name, default="palserver", help="service name (default palserver)"
@@ -53,18 +53,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def name(text: str) -> str:
-    """Read the name of a service."""
-    return _word(text, ".-")
+    """Validate a service name."""
+    return _validate_identifier(text, ".-")
 
 
 def account(text: str) -> str:
-    """Read the name of an account, also one of a domain: ``svc@corp.example``."""
-    return _word(text, ".@-")
+    """Validate an account name, which may include a domain: ``svc@corp.example``."""
+    return _validate_identifier(text, ".@-")
 
 
-def _word(text: str, signs: str) -> str:
-    if not re.fullmatch(rf"\w[\w{signs}]{{0,63}}", text, re.ASCII):
-        rule = f"a letter or digit, and then up to 63 letters, digits or {' '.join('_' + signs)}"
+def _validate_identifier(text: str, punctuation: str) -> str:
+    if not re.fullmatch(rf"\w[\w{punctuation}]{{0,63}}", text, re.ASCII):
+        symbols = " ".join("_" + punctuation)
+        rule = f"a letter or digit followed by up to 63 letters, digits or any of {symbols}"
         raise argparse.ArgumentTypeError(f"must be {rule}, got {text!r}")
     return text
 
@@ -79,56 +80,59 @@ def execute(arguments: argparse.Namespace) -> None:
         _execute_for_systemd(arguments)
 
 
-def _own_account() -> str:
+def _get_current_user() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError) as error:  # OSError since Python 3.13
-        advice = "Name the account of the service: --user ACCOUNT"
-        raise ConfigError("This user has no name.", advice=advice) from error
+        advice = "Specify the service account with --user ACCOUNT."
+        raise ConfigError("Cannot determine the current user's name.", advice=advice) from error
 
 
 def _execute_for_systemd(arguments: argparse.Namespace) -> None:
+    """Print, install or uninstall the systemd unit."""
     from palserver.cli import service_settings
 
     name = arguments.name
     if arguments.uninstall:
-        print(f"Removed {systemd.uninstall(name)}. The state folder stays.")
+        print(f"Removed {systemd.uninstall(name)}. The state directory was kept.")
         return
     if arguments.license is None and arguments.config is None:
         arguments.license = [systemd.DEFAULT_LICENSE]
-        print(f"Without --license the service reads {systemd.DEFAULT_LICENSE}.", file=sys.stderr)
+        print(f"Without --license, the service reads {systemd.DEFAULT_LICENSE}.", file=sys.stderr)
     installed = systemd.read_installed(name)
-    old = service_settings.load_installed_settings(installed)
-    kept_user = installed.user if installed and arguments.config else None
-    user = arguments.user or kept_user or _own_account()
-    # The state folder of the earlier account would be closed to another one.
-    same = old if installed and installed.user == user else None
-    state_dir = SERVICE_STATE_DIR.with_name(name) if arguments.user or kept_user else None
-    settings = service_settings.build_settings(arguments, same, state_dir)
+    old_settings = service_settings.load_installed_settings(installed)
+    inherited_user = installed.user if installed and arguments.config else None
+    user = arguments.user or inherited_user or _get_current_user()
+    # A different account could not access the previous account's state directory.
+    inherited_settings = old_settings if installed and installed.user == user else None
+    default_dir = SERVICE_STATE_DIR.with_name(name) if arguments.user or inherited_user else None
+    settings = service_settings.build_settings(arguments, inherited_settings, default_dir)
     flags = run.settings_to_flags(settings)
-    folder = str(settings.state_dir)
-    shown = service_settings.redact_keys([*flags, folder, user], settings)
+    state_dir = str(settings.state_dir)
+    redacted = service_settings.redact_keys([*flags, state_dir, user], settings)
     unit = systemd.render_unit(flags, settings.state_dir, user)
-    service_settings.warn_about_dropped_settings(old, settings)
+    service_settings.warn_about_dropped_settings(old_settings, settings)
     if installed and installed.user != user:
         service_settings.warn(
-            f"The service will run as {user}, not as {installed.user}. To keep that account, repeat"
+            f"The service will run as {user}, not as {installed.user}. To keep that account, rerun"
             f" this command with --user {installed.user}."
         )
     if not arguments.install:
-        shown_flags = [shown[each] for each in flags]
-        print(systemd.render_unit(shown_flags, Path(shown[folder]), shown[user]), end="")
+        redacted_flags = [redacted[flag] for flag in flags]
+        print(
+            systemd.render_unit(redacted_flags, Path(redacted[state_dir]), redacted[user]), end=""
+        )
         return
-    files = service_settings.validate_startup(old, settings)
+    files = service_settings.validate_startup(old_settings, settings)
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
     print(f"Installed {path}.")
-    print(f"`systemctl status {name}` shows whether it serves.")
+    print(f"Run `systemctl status {name}` to check that it is running.")
     print(*service_settings.describe_requirements(files), sep="\n")
     service_settings.print_config_warnings(files)
     if files.key_path and find_unreadable(user, [files.key_path]):
         service_settings.warn(
-            f"The account {user} cannot read {files.key_path}, so applications that check"
-            " signatures get no seat. Give it that file with chown, and repeat this command."
+            f"The account {user} cannot read {files.key_path}, so applications that verify"
+            " signatures cannot get seats. Use chown to make it the owner, then rerun this command."
         )
 
 

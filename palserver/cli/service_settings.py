@@ -1,4 +1,4 @@
-"""The settings of a new service, and what it would lose of the installed one. For all systems."""
+"""Build a new service's settings, and compare them with the installed service's."""
 
 from __future__ import annotations
 
@@ -26,43 +26,46 @@ from palserver.state_dir.admin_channel import send_command
 
 
 def warn(text: str) -> None:
-    """Print a warning."""
+    """Print a warning to standard error, with secrets redacted."""
     print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
 
 
 def print_config_warnings(files: LoadedFiles) -> None:
-    """Print what the new service will warn of."""
-    for remark in files.settings.override_warnings:
-        warn(remark)
+    """Print the configuration warnings that the new service will report."""
+    for warning in files.settings.override_warnings:
+        warn(warning)
     for alert in files.alerts_at(clock.wall_s()):
         warn(replace_flags_with_ini_keys(alert.text, files.settings))
 
 
-def redact_keys(words: Iterable[str], settings: Settings) -> dict[str, str]:
-    """Return each word of a service's description as it may be shown, and warn of keys in them.
+def redact_keys(args: Iterable[str], settings: Settings) -> dict[str, str]:
+    """Map each argument to a version that is safe to print, and warn if one looks like a secret.
 
-    Call it before the words are quoted: a key with an escaped ``$`` or ``%`` is not recognized.
+    Call this before quoting the arguments: a key with an escaped ``$`` or ``%`` is not recognized.
     """
-    with suppress(ConfigError):  # the unit may be for another machine
-        read_access_keys(settings.access_keys)  # only a known key is hidden whatever its form
-    files = {*map(str, settings.paths()), *(str(path) for _, path in settings.overridden)}
-    shown = {word: _hide_key(word, is_file=word in files) for word in words}
-    for word, hidden in shown.items():
-        if hidden != word:
-            warn(f"{hidden} looks like a key. Name the file that has the key, not the key itself.")
-    return shown
+    # Reading the keys registers them for redaction. The file may only exist on the target machine.
+    with suppress(ConfigError):
+        read_access_keys(settings.access_keys)
+    file_args = {*map(str, settings.paths()), *(str(path) for _, path in settings.overridden)}
+    redacted = {arg: _redact_argument(arg, is_file=arg in file_args) for arg in args}
+    for arg, safe_arg in redacted.items():
+        if safe_arg != arg:
+            warn(f"{safe_arg} looks like a key. Specify the key file, not the key itself.")
+    return redacted
 
 
-def _hide_key(word: str, *, is_file: bool) -> str:
-    if os.path.lexists(word):
-        return hide_secrets(word, guesses=False)
-    # A key that was given for a path has the working folder before it by now.
-    with suppress(OSError):  # that folder may have been removed
-        typed = word.removeprefix(str(Path.cwd()).rstrip(os.sep) + os.sep)
-        if hide_secrets(typed.replace(os.sep, "/")) == "***":
-            return word.removesuffix(typed) + "***"
-    # A host, a prefix or a new state folder may have a random part, and the unit must still work.
-    return hide_secrets(word, guesses=is_file)
+def _redact_argument(arg: str, *, is_file: bool) -> str:
+    """Mask a secret key that was passed as a command-line argument by mistake."""
+    if os.path.lexists(arg):
+        return hide_secrets(arg, guesses=False)
+    # Paths have been made absolute, so strip the working directory to see what the user typed.
+    with suppress(OSError):  # The working directory may have been deleted.
+        typed = arg.removeprefix(str(Path.cwd()).rstrip(os.sep) + os.sep)
+        if hide_secrets(typed.replace(os.sep, "/")) == "***":  # The whole value is a key.
+            return arg.removesuffix(typed) + "***"
+    # Only mask random-looking substrings in file names. A host name, etcd prefix or new directory
+    # may legitimately contain one, and the printed command must still work.
+    return hide_secrets(arg, guesses=is_file)
 
 
 def load_installed_settings(installed: InstalledService | None) -> Settings | None:
@@ -94,39 +97,43 @@ def build_settings(
             if (
                 arguments.etcd_program
                 or named.get("with_etcd")
-                or _is_needed(program, named.get("license", ()))
+                or _needs_explicit_etcd_path(program, named.get("license", ()))
             ):
                 added["etcd_program"] = program
     return run.load_settings(argparse.Namespace(**vars(arguments) | added))
 
 
-def _is_needed(program: Path, licenses: Sequence[Path]) -> bool:
-    """Whether the service must be told where etcd is: a triad, or one server that may grow."""
+def _needs_explicit_etcd_path(etcd_path: Path, licenses: Sequence[Path]) -> bool:
+    """Return whether the service's command line should include the path to etcd.
+
+    A three-server cluster always gets it. A standalone server, which may join a cluster later, gets
+    it only if the service's PATH would not lead to the same executable.
+    """
     with suppress(ConfigError):
         if licenses and read_unvalidated_license(licenses).is_triad:
             return True
     with suppress(ConfigError):
-        return find_etcd(None, SERVICE_PATH) != program
+        return find_etcd(None, SERVICE_PATH) != etcd_path
     return True
 
 
 def describe_requirements(files: LoadedFiles) -> Iterator[str]:
-    """Say which ports to open for the new service, and for whom it waits."""
+    """Yield post-install instructions: the firewall ports to open, and the peers to start."""
     settings = files.settings
     _, port = machine.get_listen_endpoint(files.server, settings.listen)
     ports = f"port {port}" if port else f"ports {DEFAULT_PORTS[0]} to {DEFAULT_PORTS[-1]}"
-    others = [each.host for each in files.license.servers if each != files.server]
-    if not others:
+    peers = [server.host for server in files.license.servers if server != files.server]
+    if not peers:
         yield f"Open TCP {ports} for the clients."
         return
-    both = " and ".join(others)
-    yield f"Open TCP {ports} for the clients, and for {both}."
+    peer_names = " and ".join(peers)
+    yield f"Open TCP {ports} for the clients, and for {peer_names}."
     if settings.with_etcd:
         from palserver.triad.configuration import find_etcd_members
 
-        own, _ = find_etcd_members(settings, files)
-        yield f"Open TCP ports {own.port} and {own.port + 1} for {both} only."
-    yield f"This server waits for {' or '.join(others)}: two of the three must run."
+        member, _ = find_etcd_members(settings, files)
+        yield f"Open TCP ports {member.port} and {member.port + 1} for {peer_names} only."
+    yield f"This server waits for {' or '.join(peers)}, since two of the three must be running."
 
 
 def warn_about_dropped_settings(old: Settings | None, new: Settings) -> None:
@@ -157,16 +164,19 @@ def warn_about_dropped_settings(old: Settings | None, new: Settings) -> None:
 
 
 def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
-    """Return the files of the new service. Raises ConfigError if it could not read or listen."""
+    """Check that the new service could load its files and bind its address, before installing it.
+
+    Returns the loaded files, or raises ConfigError. Without this check, a Windows service would
+    keep waiting for a mistyped host name to resolve.
+    """
     from palserver.process import load_server_files
 
     with reword_errors(new):
         files = load_server_files(new)
         listen = fill_derived_settings(new, files).listen
-        # The service of Windows would wait for a host that is mistyped.
         _, port = machine.get_listen_endpoint(files.server, listen)
         with suppress(PalError):
-            if old:  # only a server that runs can tell which port it would leave
+            if old:  # The running server's port is busy now, but will be free after a restart.
                 port = send_command(old.state_dir, "served").get("port", port)
         machine.check_listen_after_restart(files.server, listen, port or 0)
     return files

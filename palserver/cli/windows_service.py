@@ -21,85 +21,91 @@ assert sys.platform == "win32"
 
 from palclient.platforms.windows import services  # noqa: E402 - mypy stops above on other systems
 
-# The accounts without a password: their full names, and the SIDs to admit to the state folder.
-ACCOUNTS = {
+# Passwordless accounts: the full name, and the SIDs that need access to the state directory.
+BUILTIN_ACCOUNTS = {
     "localsystem": ("LocalSystem", ()),
     "localservice": (r"NT AUTHORITY\LocalService", ("S-1-5-19",)),
     "networkservice": (r"NT AUTHORITY\NetworkService", ("S-1-5-20",)),
 }
 DESCRIPTION = "palserver license server"
-FAILURE = "failure.txt"
-"""In the state folder: why the service has ended. It may end before it has a log."""
+FAILURE_FILE = "failure.txt"
+"""Records why the service exited, which can happen before its log is open."""
 
-_find_ours = re.compile(r'palserver(\.exe"?)? service --hosted', re.IGNORECASE).search
+_match_palserver_command = re.compile(r'palserver(\.exe"?)? service --hosted', re.IGNORECASE).search
 
 # Removed from the error message if the previous service has been restored.
 _STILL_INSTALLED = " is installed, but"
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print, install, remove or be the service."""
+    """Install or uninstall the Windows service, or by default print its command line.
+
+    With ``--hosted``, the service manager has started this process, so run as the service.
+    """
     name = arguments.name
     if arguments.uninstall:
-        with _explained(f"remove the service {name}"):
-            if not _stop_ours(name):
-                raise PalError(f"There is no service {name}.", advice="Name it with --name.")
+        with _wrap_os_errors(f"remove the service {name}"):
+            if not _stop_if_installed(name):
+                raise PalError(f"There is no service {name}.", advice="Check --name.")
             services.delete(name)
-        print(f"Removed the service {name}. The state folder stays.")
+        print(f"Removed the service {name}. The state directory was kept.")
         return
     if arguments.license is None and arguments.config is None:
         advice = "Add --config FILE, or --license FILE."
         raise ConfigError("The service needs a license file.", advice=advice)
     state_dir = SERVICE_STATE_DIR.with_name(name)
     if arguments.hosted:
-        with _explained("run as a service"):
-            services.host(name, lambda on_ready: _Hosted(arguments, state_dir, on_ready))
+        with _wrap_os_errors("run as a service"):
+            services.host(name, lambda on_ready: _ServiceRunner(arguments, state_dir, on_ready))
     elif arguments.install:
         _install(name, arguments, state_dir)
     else:
         settings = service_settings.build_settings(arguments, None, state_dir)
         flags = run.settings_to_flags(settings)
-        shown = service_settings.redact_keys(flags, settings)
-        print(_command(name, [shown[each] for each in flags]))
+        redacted = service_settings.redact_keys(flags, settings)
+        print(_build_command_line(name, [redacted[flag] for flag in flags]))
 
 
-class _Hosted:
-    """A server that notes why it has failed, also if the cause is in its settings file."""
+class _ServiceRunner:
+    """Runs the server as a Windows service, and records any failure in `FAILURE_FILE`."""
 
     def __init__(
-        self, arguments: argparse.Namespace, state_dir: Path, on_ready: Callable[[], None]
+        self, arguments: argparse.Namespace, default_dir: Path, on_ready: Callable[[], None]
     ) -> None:
+        """Create the server, recording settings errors in a file since a service has no console."""
         from palserver.process import LicenseServer
 
-        with _noting_failure(arguments.state_dir or state_dir):
+        with _record_failure(arguments.state_dir or default_dir):
             if "state_dir" not in run.read_explicit_settings(arguments):
-                arguments.state_dir = state_dir
+                arguments.state_dir = default_dir
             self._settings = run.load_settings(arguments)
         self._server = LicenseServer(self._settings, on_ready, wait_for_address=True)
         self.stop = self._server.stop
 
     def run(self) -> None:
-        with _noting_failure(self._settings.state_dir):
+        with _record_failure(self._settings.state_dir):
             self._server.run()
 
 
 @contextmanager
-def _noting_failure(folder: Path) -> Iterator[None]:
+def _record_failure(state_dir: Path) -> Iterator[None]:
+    """Save any exception's message in the state directory, for the installer to display."""
     try:
-        (folder / FAILURE).unlink(missing_ok=True)
+        (state_dir / FAILURE_FILE).unlink(missing_ok=True)
         yield
     except Exception as error:
-        with suppress(OSError), open(folder / FAILURE, "wb", opener=open_private) as file:
+        with suppress(OSError), open(state_dir / FAILURE_FILE, "wb", opener=open_private) as file:
             file.write(str(error).encode("utf-8", "replace"))
         raise
 
 
-def _command(name: str, flags: Sequence[str]) -> str:
-    words = [*get_palserver_command(), "service", "--hosted", f"--name={name}", *flags]
-    command = subprocess.list2cmdline(words)
+def _build_command_line(name: str, flags: Sequence[str]) -> str:
+    """Build the command line that the Windows service manager uses to start the server."""
+    argv = [*get_palserver_command(), "service", "--hosted", f"--name={name}", *flags]
+    command = subprocess.list2cmdline(argv)
     if command.count("%") > 1:
         raise ConfigError(
-            f"Windows would take the text between two % for a variable: {command}",
+            f"Windows would expand the text between % signs as an environment variable: {command}",
             advice="Use names without %.",
         )
     return command
@@ -110,36 +116,36 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     old = service_settings.load_installed_settings(installed)
     settings = service_settings.build_settings(arguments, old, state_dir)
     had = installed.user.rpartition("\\")[2] if installed else ""
-    is_kept = arguments.config and had.lower() in ACCOUNTS
+    is_kept = arguments.config and had.lower() in BUILTIN_ACCOUNTS
     user = arguments.user or (had if is_kept else "LocalSystem")
-    if user.lower() not in ACCOUNTS:
+    if user.lower() not in BUILTIN_ACCOUNTS:
         raise ConfigError(
             f"--user must be LocalSystem, LocalService or NetworkService, got {user}.",
             advice="Set an account with a password in services.msc, after the installation.",
         )
-    account, sids = ACCOUNTS[user.lower()]
+    account, sids = BUILTIN_ACCOUNTS[user.lower()]
     flags = run.settings_to_flags(settings)
     service_settings.redact_keys(flags, settings)  # for its warnings
-    command, folder = _command(name, flags), settings.state_dir
+    command, folder = _build_command_line(name, flags), settings.state_dir
     service_settings.warn_about_dropped_settings(old, settings)
     if had and had.lower() != user.lower():
         service_settings.warn(f"The service will run as {user}, not as {had}.")
     files = service_settings.validate_startup(old, settings)
-    with _explained(f"install the service {name}"):
+    with _wrap_os_errors(f"install the service {name}"):
         create_state_dir(folder)
         earlier = services.read_command(name)
-        _stop_ours(name)
+        _stop_if_installed(name)
         services.configure(name, command, account=account, description=DESCRIPTION)
         # A folder that has other uses keeps its permissions.
         if folder.parent == SERVICE_STATE_DIR.parent or not any(folder.iterdir()):
             for path in (folder, *folder.iterdir()):
                 make_private(path, also=sids)
-        (folder / FAILURE).unlink(missing_ok=True)
+        (folder / FAILURE_FILE).unlink(missing_ok=True)
     try:
-        _start(name, settings, account)
+        _start_service(name, settings, account)
     except PalError as error:
         is_other = installed and (earlier, installed.user) != (command, account)
-        if installed and earlier and is_other and _put_back(name, earlier, installed.user):
+        if installed and earlier and is_other and _restore_service(name, earlier, installed.user):
             advice = "The earlier service is back, and runs."
             raise PalError(error.message.replace(_STILL_INSTALLED, ""), advice=advice) from error
         raise
@@ -150,10 +156,10 @@ def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
     service_settings.print_config_warnings(files)
 
 
-def _put_back(name: str, command: str, account: str) -> bool:
-    """Start the earlier service again. Return whether it runs."""
-    # The password of any other account has gone with the new configuration.
-    if account.lower() not in {full.lower() for full, _ in ACCOUNTS.values()}:
+def _restore_service(name: str, command: str, account: str) -> bool:
+    """Roll back to the previous service configuration, and return whether it started."""
+    # Other accounts need a password, which was lost when the service was reconfigured.
+    if account.lower() not in {full_name.lower() for full_name, _ in BUILTIN_ACCOUNTS.values()}:
         return False
     with suppress(OSError):
         services.stop(name)
@@ -165,42 +171,43 @@ def _put_back(name: str, command: str, account: str) -> bool:
 def _read_installed(name: str) -> InstalledService | None:
     with suppress(OSError):
         command = services.read_command(name) or ""
-        if found := _find_ours(command):
-            words = split_windows_command(command[found.end() :])
-            flags = [each for each in words if not each.startswith("--name=")]
+        if match := _match_palserver_command(command):
+            args = split_windows_command(command[match.end() :])
+            flags = [arg for arg in args if not arg.startswith("--name=")]
             return InstalledService(flags, services.read_account(name))
     return None
 
 
-def _start(name: str, settings: Settings, account: str) -> None:
-    cause = "see the Application log of the Event Viewer"
+def _start_service(name: str, settings: Settings, account: str) -> None:
+    """Start the service, or raise PalError with the most specific cause available."""
+    cause = "see the Application log in Event Viewer"
     try:
         if services.start(name):
             return
     except OSError as error:
         cause = explain(error)
     with suppress(OSError):
-        cause = (settings.state_dir / FAILURE).read_text("utf-8")
+        cause = (settings.state_dir / FAILURE_FILE).read_text("utf-8")
     raise PalError(
         f"The service {name}{_STILL_INSTALLED} does not start: {cause}",
-        advice=f"{account} must be able to read {sys.prefix} and each file that the flags name,"
-        " and to write the state folder. Repeat --install when it is repaired, or use --uninstall.",
+        advice=f"{account} must be able to read {sys.prefix} and all configured files, and to"
+        " write to the state directory. Fix the problem and rerun --install, or use --uninstall.",
     )
 
 
-def _stop_ours(name: str) -> bool:
-    """Stop a service of palserver. Return whether there is one."""
+def _stop_if_installed(name: str) -> bool:
+    """Stop the service, and return whether it exists. Raises ConfigError if it is not palserver."""
     command = services.read_command(name)
     if command is None:
         return False
-    if not _find_ours(command):
-        raise ConfigError(f"{name} is not a service of palserver.", advice="Use another --name.")
+    if not _match_palserver_command(command):
+        raise ConfigError(f"{name} is not a palserver service.", advice="Use another --name.")
     services.stop(name)
     return True
 
 
 @contextmanager
-def _explained(action: str) -> Iterator[None]:
+def _wrap_os_errors(action: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

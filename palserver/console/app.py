@@ -1,4 +1,4 @@
-"""The routes of the console, and what each request must pass: the guard, the session, the token."""
+"""The console's routes, and the origin, session and CSRF checks that protect them."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ from palserver.state_dir.password import PasswordHash, read_password, read_passw
 from palserver.wire.codec import Refused, body_too_large_error
 from palserver.wire.guard import CLIENT_HEADER
 
-FORM_LIMIT_BYTES = 16 * 1024
-LOGIN = "/console/login"
+MAX_FORM_BYTES = 16 * 1024
+LOGIN_PATH = "/console/login"
 
-HEADERS = {
+SECURITY_HEADERS = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self';"
     " img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none';"
     " frame-ancestors 'none'",
     "x-content-type-options": "nosniff",
     "x-frame-options": "DENY",
     "cross-origin-resource-policy": "same-origin",
-    # With "no-referrer" a browser sends its own forms with "Origin: null".
+    # With "no-referrer", browsers submit even same-origin forms with "Origin: null".
     "referrer-policy": "same-origin",
     "cache-control": "no-store",
 }
 
-STATIC = {
+STATIC_MEDIA_TYPES = {
     "/console/static/console.css": "text/css",
     "/console/static/console.js": "text/javascript",
     "/console/static/icon.svg": "image/svg+xml",
@@ -61,7 +61,7 @@ log = logging.getLogger("palserver")
 
 
 def is_console_request(scope: Scope) -> bool:
-    """Whether a request is the console's. Programs that ask for ``/`` get a problem as ever."""
+    """Return whether the console handles a request. It serves ``/`` only to browsers."""
     if scope["path"] != "/":
         return bool(f"{scope['path']}/".startswith("/console/"))
     accepted = dict(scope["headers"]).get(b"accept", b"")
@@ -69,20 +69,24 @@ def is_console_request(scope: Scope) -> bool:
 
 
 class ConsoleApp:
-    """The ASGI application for the requests of `is_console_request`."""
+    """The ASGI application for the web console."""
 
     def __init__(self, node: ServerNode, execute: CommandHandler) -> None:
-        self._node, self._execute = node, execute
-        self._sessions, self._throttle, self._serial = SessionManager(), LoginThrottle(), 0
-        self._hashing = asyncio.Lock()
+        """Set up the login state and the routing tables. Protected routes require a session."""
+        self._node = node
+        self._run_command = execute
+        self._sessions = SessionManager()
+        self._throttle = LoginThrottle()
+        self._password_serial = 0  # Detects a password change, which resets the throttle.
+        self._hash_lock = asyncio.Lock()  # Password hashing is expensive, so run one at a time.
         overview = OverviewPage(node)
-        self._open: dict[tuple[str, str], Handler] = {
+        self._public_routes: dict[tuple[str, str], Handler] = {
             **{("GET", path): overview.show for path in ("/", "/console", "/console/")},
-            **{("GET", path): _static for path in STATIC},
-            ("GET", LOGIN): self._show_login,
-            ("POST", LOGIN): self._log_in,
+            **{("GET", path): _serve_static for path in STATIC_MEDIA_TYPES},
+            ("GET", LOGIN_PATH): self._show_login,
+            ("POST", LOGIN_PATH): self._log_in,
         }
-        self._closed: dict[tuple[str, str], Handler] = {
+        self._protected_routes: dict[tuple[str, str], Handler] = {
             ("GET", "/console/events"): reports.show_events,
             ("GET", "/console/usage"): reports.show_usage,
             ("GET", "/console/usage.csv"): reports.send_csv,
@@ -94,20 +98,20 @@ class ConsoleApp:
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one ASGI request, adding security headers to the response."""
         http = Request(scope, receive)
         try:
-            self._check_site(http)
+            self._check_origin(http)
             response = await self._route(await self._read_request(http))
         except Refused as refused:
-            # No page: it would tell a foreign site the names of this server.
+            # Use plain text, because an HTML page would reveal the server's name to another site.
             response = PlainTextResponse(f"{refused}\n", refused.status)
         except ClientDisconnect:
             return
-        response.headers.update(HEADERS)
+        response.headers.update(SECURITY_HEADERS)
         await response(scope, receive, send)
 
-    def _check_site(self, http: Request) -> None:
+    def _check_origin(self, http: Request) -> None:
         guard = self._node.guard
         try:
             guard.check_host_and_origin([f for f in http.headers.raw if f[0] == b"host"])
@@ -125,14 +129,15 @@ class ConsoleApp:
             )
 
     def _advise_alias(self, address: str) -> str:
+        """Explain how to allow a rejected Host header by configuring it as an alias."""
         host, _ = split_host_port(address)
-        # The administrator may paste the advice into a shell.
+        # Only echo a valid host name, since the administrator may paste this into a shell.
         name = host if is_bare_host(host) else "NAME"
         settings = self._node.settings
         step = f"start palserver with --alias {name}"
         if settings.config and settings.is_controlled_by_ini("alias"):
             step = f"add alias = {name} to {settings.config.name}, and run `palserver reread`"
-        return f"If it is a name of this server, {step}."
+        return f"If this name belongs to the server, {step}."
 
     async def _read_request(self, http: Request) -> PageRequest:
         content, token = http.scope["query_string"], ""
@@ -140,34 +145,36 @@ class ConsoleApp:
             content = b""
             async for part in http.stream():
                 content += part
-                if len(content) > FORM_LIMIT_BYTES:
-                    raise body_too_large_error(FORM_LIMIT_BYTES)
+                if len(content) > MAX_FORM_BYTES:
+                    raise body_too_large_error(MAX_FORM_BYTES)
         cookie = http.cookies.get(_cookie_name(http, self._node))
-        if cookie and _is_private(http):
+        if cookie and _is_secure_connection(http):
             token = self._sessions.read_token(
                 cookie, read_password_or_default(self._node.settings.state_dir)
             )
         fields = dict(parse_qsl(content.decode(errors="replace")))
-        node, execute = self._node, self._execute
+        node, execute = self._node, self._run_command
         return PageRequest(
             node=node, run_command=execute, http=http, fields=fields, session_token=token
         )
 
     async def _route(self, request: PageRequest) -> Response:
         method, path = request.http.method.replace("HEAD", "GET"), request.http.scope["path"]
-        if handler := self._open.get((method, path)):
+        if handler := self._public_routes.get((method, path)):
             return await handler(request)
-        if (handler := self._closed.get((method, path))) is None:
-            if allowed := [each for each, at in (*self._open, *self._closed) if at == path]:
+        if (handler := self._protected_routes.get((method, path))) is None:
+            if allowed := [
+                each for each, at in (*self._public_routes, *self._protected_routes) if at == path
+            ]:
                 return Response(status_code=405, headers={"allow": ", ".join(allowed)})
             return request.render_message(404, "Not found", "The console has no such page.")
         if not request.session_token:
             if method == "POST":
-                return self._login_page(
+                return self._render_login(
                     request, 401, "Your session has ended; nothing was changed."
                 )
             query = request.http.scope["query_string"].decode("latin-1")
-            return RedirectResponse(build_url(LOGIN, next=f"{path}?{query}".rstrip("?")), 303)
+            return RedirectResponse(build_url(LOGIN_PATH, next=f"{path}?{query}".rstrip("?")), 303)
         given = request.field("token").encode()
         if method == "POST" and not hmac.compare_digest(given, request.session_token.encode()):
             text = "The form is not from this session. Open its page again."
@@ -180,86 +187,101 @@ class ConsoleApp:
     # --- login ------------------------------------------------------------------------------------
 
     async def _show_login(self, request: PageRequest) -> Response:
-        return self._go_on(request) if request.session_token else self._login_page(request, 200)
+        return (
+            self._redirect_after_login(request)
+            if request.session_token
+            else self._render_login(request, 200)
+        )
 
     async def _log_in(self, request: PageRequest) -> Response:
-        http, password = request.http, read_password_or_default(self._node.settings.state_dir)
-        if not _is_private(http):
-            return self._login_page(request, 403)
+        """Handle the login form: rate-limit attempts, verify the password and start a session."""
+        http = request.http
+        password = read_password_or_default(self._node.settings.state_dir)
+        if not _is_secure_connection(http):
+            return self._render_login(request, 403)
         if not password.hash:
-            return self._login_page(request, 401)
-        if password.serial != self._serial:
-            # Whoever has forgotten the password, and set a new one, need not wait.
-            self._throttle, self._serial = LoginThrottle(), password.serial
+            return self._render_login(request, 401)
+        if password.serial != self._password_serial:
+            # Clear lockouts, so that someone who reset a forgotten password need not wait.
+            self._throttle = LoginThrottle()
+            self._password_serial = password.serial
         address = LOCAL_CLIENT if is_local_request(http) else request.audit_identity["address"]
         if wait_s := math.ceil(self._throttle.try_attempt(address)):
-            text = f"Too many wrong passwords. Try again in {wait_s} seconds."
-            response = self._login_page(request, 429, text)
+            text = f"Too many failed login attempts. Try again in {wait_s} seconds."
+            response = self._render_login(request, 429, text)
             response.headers["retry-after"] = str(wait_s)
             return response
-        if not await self._is_right(request, password):
-            return self._login_page(request, 401, "The password is wrong.")
+        if not await self._verify_password(request, password):
+            return self._render_login(request, 401, "The password is wrong.")
         self._throttle.reset(address)
-        return _with_cookie(self._go_on(request), request, self._sessions.create_cookie(password))
+        return _set_session_cookie(
+            self._redirect_after_login(request), request, self._sessions.create_cookie(password)
+        )
 
-    async def _is_right(self, request: PageRequest, password: PasswordHash) -> bool:
-        async with self._hashing:
-            is_right = await asyncio.to_thread(password.matches, request.fields.get("password", ""))
-        by, detail = request.audit_identity, "Logged in." if is_right else "The password was wrong."
-        event = AuditEvent(0, "login", user=by["user"], address=by["address"], detail=detail)
+    async def _verify_password(self, request: PageRequest, password: PasswordHash) -> bool:
+        """Check the submitted password off the event loop, and record the attempt for auditing."""
+        async with self._hash_lock:
+            is_valid = await asyncio.to_thread(password.matches, request.fields.get("password", ""))
+        actor = request.audit_identity
+        detail = "Logged in." if is_valid else "The password was wrong."
+        event = AuditEvent(0, "login", user=actor["user"], address=actor["address"], detail=detail)
         self._node.events.record([event])
-        log.info("Console, from %s: %s", by["address"], detail)
-        return is_right
+        log.info("Console, from %s: %s", actor["address"], detail)
+        return is_valid
 
     async def _log_out(self, request: PageRequest) -> Response:
         self._sessions.revoke(request.session_token)
-        return _with_cookie(RedirectResponse("/", 303), request, "")
+        return _set_session_cookie(RedirectResponse("/", 303), request, "")
 
-    def _go_on(self, request: PageRequest) -> Response:
-        """Lead to the page that needed the login, and never to another site."""
-        wanted = request.field("next")
-        is_known = ("GET", wanted.partition("?")[0]) in self._closed
-        return RedirectResponse(wanted if is_known else "/", 303)
+    def _redirect_after_login(self, request: PageRequest) -> Response:
+        """Redirect to the requested page, allowing only known routes to avoid an open redirect."""
+        target = request.field("next")
+        is_known = ("GET", target.partition("?")[0]) in self._protected_routes
+        return RedirectResponse(target if is_known else "/", 303)
 
-    def _login_page(self, request: PageRequest, status: int, error: str = "") -> Response:
+    def _render_login(self, request: PageRequest, status: int, error: str = "") -> Response:
+        """Render the login page, which also explains a missing password or insecure connection."""
         try:
-            is_set = bool(read_password(self._node.settings.state_dir).hash)
-        except PalError as damage:
-            is_set, error = False, damage.message
-        is_private = _is_private(request.http)
-        port = request.node.name.partition("@")[0]
+            has_password = bool(read_password(self._node.settings.state_dir).hash)
+        except PalError as read_error:
+            has_password = False
+            error = read_error.message
+        is_secure = _is_secure_connection(request.http)
+        port = request.node.name.partition("@")[0]  # The name is PORT@HOST.
         return request.render(
-            "login", status, error=error, is_set=is_set, is_private=is_private, port=port
+            "login", status, error=error, has_password=has_password, is_secure=is_secure, port=port
         )
 
 
-async def _static(request: PageRequest) -> Response:
+async def _serve_static(request: PageRequest) -> Response:
     path = request.http.scope["path"]
     content = (CONSOLE_DIR / path.removeprefix("/console/")).read_bytes()
-    return Response(content, media_type=STATIC[path])
+    return Response(content, media_type=STATIC_MEDIA_TYPES[path])
 
 
-def _is_private(http: Request) -> bool:
-    """Whether a password or a cookie can travel unread."""
+def _is_secure_connection(http: Request) -> bool:
+    """Return whether passwords and cookies on this connection are safe from eavesdropping."""
     return has_tls(http) or is_local_request(http)
 
 
 def _cookie_name(http: Request, node: ServerNode) -> str:
-    # A browser sends a cookie to all ports of a host. These may lead to several servers, and
-    # through tunnels to servers with the same port or even the same name.
+    """Return a session cookie name that is unique to this server and the port in the URL."""
+    # Browsers share cookies across a host's ports. Those may lead to different servers, which
+    # can even have the same name and port if they are reached through tunnels.
     port = http.headers.get("host", "").rpartition(":")[2]
-    place = sha256(f"{node.name} {port if port.isdecimal() else ''}".encode()).hexdigest()[:12]
-    return f"{'__Host-' * has_tls(http)}palserver-{place}"
+    suffix = sha256(f"{node.name} {port if port.isdecimal() else ''}".encode()).hexdigest()[:12]
+    return f"{'__Host-' * has_tls(http)}palserver-{suffix}"
 
 
-def _with_cookie(response: Response, request: PageRequest, value: str) -> Response:
+def _set_session_cookie(response: Response, request: PageRequest, value: str) -> Response:
+    """Set the session cookie on a response, or delete it if ``value`` is empty."""
     response.set_cookie(
         _cookie_name(request.http, request.node),
         value,
         max_age=None if value else 0,
         secure=has_tls(request.http),
         httponly=True,
-        # With "strict", a link from another console would look logged out. No GET changes anything.
+        # "strict" would drop the session on links from other consoles. GETs have no side effects.
         samesite="lax",
     )
     return response

@@ -1,4 +1,4 @@
-"""Who holds, has borrowed or waits for seats: a list that all visitors share, and its search."""
+"""The console's searchable list of held, borrowed and queued checkouts, cached for all visitors."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import SeatRecord, require_grant
 from palserver.node.node import ServerNode
 
-DECODED_AT_ONCE = 250
-"""About a millisecond of the event loop."""
+BATCH_SIZE = 250
+"""Rows to build before yielding to the event loop: about a millisecond of work."""
 
-KEPT_TIMES = 20
-"""The list is kept this many times as long as it took to make: 5 % of the server's time at most."""
+CACHE_TTL_FACTOR = 20
+"""The cache lifetime as a multiple of the build time, which limits rebuilds to 5% of CPU time."""
 
 
 class CheckoutRow(NamedTuple):
-    """A checkout, without its id.
+    """A checkout as shown in the console. Its ID is deliberately omitted.
 
     Attributes:
         state: ``held``, ``borrowed``, ``lingering``, ``shared`` (DUP_GROUP) or ``queued``.
-        words: What a search finds it by; only what the usage report has.
-        place: In the queue, from 1.
+        search_text: Text to match searches against, limited to what the usage report exposes.
+        queue_position: Starts at 1, and is 0 unless queued.
     """
 
     state: str
@@ -45,108 +45,115 @@ class CheckoutRow(NamedTuple):
     seats: int
     since_s: float
     until_s: float
-    words: str
-    place: int = 0
+    search_text: str
+    queue_position: int = 0
 
 
-def _as_people_sort(text: str) -> str:
-    """Return a key by which ``ws-9`` comes before ``WS-10``, and 10.0.0.9 before 10.0.0.10."""
-    return _NUMBER.sub(lambda found: found[0].zfill(12), text.casefold())
+def _natural_sort_key(text: str) -> str:
+    """Return a key that sorts ``ws-9`` before ``WS-10``, and 10.0.0.9 before 10.0.0.10."""
+    return _NUMBER.sub(lambda match: match[0].zfill(12), text.casefold())
 
 
 _NUMBER = re.compile("[0-9]+")
 
-ORDERS: Mapping[str, Callable[[CheckoutRow], Any]] = {
-    "user": lambda one: _as_people_sort(one.user),
-    "host": lambda one: _as_people_sort(one.host),
-    "address": lambda one: _as_people_sort(one.address),
-    "program": lambda one: _as_people_sort(f"{one.app} {one.version}"),
+SORT_KEYS: Mapping[str, Callable[[CheckoutRow], Any]] = {
+    "user": lambda row: _natural_sort_key(row.user),
+    "host": lambda row: _natural_sort_key(row.host),
+    "address": lambda row: _natural_sort_key(row.address),
+    "program": lambda row: _natural_sort_key(f"{row.app} {row.version}"),
     "seats": attrgetter("seats"),
-    "age": lambda one: -one.since_s,
-    "state": attrgetter("state", "until_s", "place"),
+    "age": lambda row: -row.since_s,
+    "state": attrgetter("state", "until_s", "queue_position"),
 }
 
 
 class FeatureCheckouts:
-    """The checkouts of one feature: the holders, the oldest first, and then the queue.
+    """The rows for one feature: its holders, oldest first, followed by its queue.
 
     Attributes:
-        counts: By state, the seats; of the queue, the checkouts.
+        counts: The number of seats in each state. For ``queued``, the number of checkouts.
     """
 
     def __init__(self) -> None:
         self.counts = Counter[str]()
         self._queue: list[CheckoutRow] = []
-        self._all: list[CheckoutRow] = []
-        self._public: list[CheckoutRow] = []
-        self._sorted: dict[tuple[str, bool], list[CheckoutRow]] = {}
+        self._holders: list[CheckoutRow] = []
+        self._public_holders: list[CheckoutRow] = []
+        self._sort_cache: dict[tuple[str, bool], list[CheckoutRow]] = {}
 
-    def add(self, one: CheckoutRow) -> None:
+    def add(self, row: CheckoutRow) -> None:
         """Add the next checkout."""
-        if one.state == "queued":
-            self._queue.append(one._replace(place=len(self._queue) + 1))
+        if row.state == "queued":
+            self._queue.append(row._replace(queue_position=len(self._queue) + 1))
         else:
-            self._all.append(one)
-            self._public += [one] if one.state != "shared" else []
-        self.counts[one.state] += 1 if one.state == "queued" else one.seats
+            self._holders.append(row)
+            self._public_holders += [row] if row.state != "shared" else []
+        self.counts[row.state] += 1 if row.state == "queued" else row.seats
 
     def search(self, words: Sequence[str], order: str, *, is_admin: bool) -> list[CheckoutRow]:
         """Return those that have each of these words, or are in that state.
 
         Only an administrator sees, or can search or sort by, what the usage report leaves out:
-        addresses, shared seats, and the end of a long queue. ``order`` is one of `ORDERS`, after a
+        addresses, shared seats, and the end of a long queue. ``order`` is one of `SORT_KEYS`, after a
         minus for the reverse; any other leaves the list as it is.
         """
         found = (
-            self._all + self._queue if is_admin else self._public + self._queue[:MAX_PAGE_ENTRIES]
+            self._holders + self._queue
+            if is_admin
+            else self._public_holders + self._queue[:MAX_PAGE_ENTRIES]
         )
         column = order.removeprefix("-")
-        if column in ORDERS and (is_admin or column != "address"):
-            if (order, is_admin) not in self._sorted:
-                found.sort(key=ORDERS[column], reverse=column != order)
-                self._sorted[order, is_admin] = found
-            found = self._sorted[order, is_admin]
+        if column in SORT_KEYS and (is_admin or column != "address"):
+            if (order, is_admin) not in self._sort_cache:
+                found.sort(key=SORT_KEYS[column], reverse=column != order)
+                self._sort_cache[order, is_admin] = found
+            found = self._sort_cache[order, is_admin]
         for word in words:
             found = [
-                one
-                for one in found
-                if word in one.words or word == one.state or (is_admin and word in one.address)
+                row
+                for row in found
+                if word in row.search_text
+                or word == row.state
+                or (is_admin and word in row.address)
             ]
         return found
 
 
 class CheckoutListCache:
-    """Reads the seats of a master, or the copy that a standby follows."""
+    """Caches the rows built from the master's seat table, or from a standby's replica."""
 
     def __init__(self, node: ServerNode) -> None:
-        self._node, self._reading = node, asyncio.Lock()
-        self._holdings: Mapping[str, FeatureCheckouts] = {}
-        self._good_until = 0.0
+        self._node = node
+        self._lock = asyncio.Lock()
+        self._by_feature: Mapping[str, FeatureCheckouts] = {}
+        self._expires_at = 0.0
 
     async def read(self) -> Mapping[str, FeatureCheckouts]:
-        """Return the list by feature; that of a large table can be a few seconds old."""
-        async with self._reading:
-            if clock.elapsed_s() >= self._good_until:
-                self._holdings, cost_s = await _decode(list(self._node.held_checkouts()))
-                self._good_until = clock.elapsed_s() + KEPT_TIMES * cost_s
-        return self._holdings
+        """Return the checkouts by feature. For a large table, they can be a few seconds old."""
+        async with self._lock:
+            if clock.elapsed_s() >= self._expires_at:
+                self._by_feature, cpu_time_s = await _group_by_feature(
+                    list(self._node.held_checkouts())
+                )
+                self._expires_at = clock.elapsed_s() + CACHE_TTL_FACTOR * cpu_time_s
+        return self._by_feature
 
 
-async def _decode(seats: list[SeatRecord]) -> tuple[dict[str, FeatureCheckouts], float]:
+async def _group_by_feature(seats: list[SeatRecord]) -> tuple[dict[str, FeatureCheckouts], float]:
     found: dict[str, FeatureCheckouts] = defaultdict(FeatureCheckouts)
     seats.sort(key=attrgetter("seq"))
     cost_s = 0.0
-    for start in range(0, len(seats), DECODED_AT_ONCE):
+    for start in range(0, len(seats), BATCH_SIZE):
         began = time.thread_time()
-        for seat in seats[start : start + DECODED_AT_ONCE]:
+        for seat in seats[start : start + BATCH_SIZE]:
             if seat.feature != REMOVED_POOL:
-                found[get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)].add(_holding(seat))
+                found[get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)].add(_build_row(seat))
         cost_s += time.thread_time() - began
         await asyncio.sleep(0)
     return dict(found), cost_s
 
 
-def _holding(seat: SeatRecord) -> CheckoutRow:
+def _build_row(seat: SeatRecord) -> CheckoutRow:
     grant = require_grant(seat)
     holder = grant.holder_with_metadata
     address, seats = holder.get(ADDRESS_KEY, ""), grant.count

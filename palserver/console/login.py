@@ -1,4 +1,4 @@
-"""Who may log in, how often a password may be wrong, and the sessions."""
+"""Connection checks, rate limiting and session cookies for console logins."""
 
 from __future__ import annotations
 
@@ -15,21 +15,22 @@ from palserver.model.addresses import is_loopback
 from palserver.model.timing import HOUR_S
 from palserver.state_dir.password import PasswordHash
 
-SESSION_S = 12 * HOUR_S
+SESSION_TTL_S = 12 * HOUR_S
 
-FREE_TRIES = 5
-FIRST_WAIT_S, LONGEST_WAIT_S = 15.0, 900.0
-TRIES_PER_MINUTE = 30
-"""Wrong passwords from all other machines together. Each costs a quarter of a second."""
+ATTEMPTS_BEFORE_LOCKOUT = 5
+MIN_LOCKOUT_S = 15.0
+MAX_LOCKOUT_S = 900.0
+MAX_REMOTE_ATTEMPTS_PER_MINUTE = 30
+"""The limit for all remote clients combined. Each attempt takes a quarter of a second to hash."""
 
 LOCAL_CLIENT = "direct"
-"""Stands for the address of each direct visitor."""
+"""The throttling key shared by all clients on this machine."""
 
-_FORWARDING = ("forwarded", "x-forwarded", "x-real-ip", "x-client-ip", "x-original", "via")
+_PROXY_HEADERS = ("forwarded", "x-forwarded", "x-real-ip", "x-client-ip", "x-original", "via")
 
 
 def is_local_request(request: Request) -> bool:
-    """Whether the visitor is on this machine, and not behind a proxy that is."""
+    """Return whether a request comes from this machine, rather than through a local proxy."""
     try:
         host = urlsplit(f"//{request.headers.get('host', '')}").hostname or ""
     except ValueError:
@@ -38,21 +39,21 @@ def is_local_request(request: Request) -> bool:
         request.client is not None
         and is_loopback(request.client.host)
         and (host == "localhost" or is_loopback(host))
-        and not any(name.startswith(_FORWARDING) for name in request.headers)
+        and not any(name.startswith(_PROXY_HEADERS) for name in request.headers)
     )
 
 
 def has_tls(request: Request) -> bool:
-    """Whether the visitor uses TLS: to this server, or to a ``--trusted-proxy`` that says so."""
+    """Return whether the client uses TLS, either directly or as reported by a trusted proxy."""
     return bool(request.scope["scheme"] == "https")
 
 
 class LoginThrottle:
-    """Counts the tries of each address since its last right password."""
+    """Rate-limits login attempts, with exponential backoff for each address."""
 
     def __init__(self) -> None:
-        self._tries: dict[str, tuple[int, float]] = {}
-        self._remote: deque[float] = deque(maxlen=TRIES_PER_MINUTE)
+        self._attempts: dict[str, tuple[int, float]] = {}
+        self._remote_times: deque[float] = deque(maxlen=MAX_REMOTE_ATTEMPTS_PER_MINUTE)
 
     def try_attempt(self, address: str) -> float:
         """Count a try and return 0, or return the seconds until the next one is allowed.
@@ -60,52 +61,56 @@ class LoginThrottle:
         It counts before the password is checked, so that many at once gain nothing.
         """
         now = clock.elapsed_s()
-        self._tries = {each: was for each, was in self._tries.items() if was[1] + HOUR_S > now}
-        count, free_at = self._tries.get(address, (0, now))
+        self._attempts = {
+            each: was for each, was in self._attempts.items() if was[1] + HOUR_S > now
+        }
+        count, free_at = self._attempts.get(address, (0, now))
         # Other machines cannot lock out the one who sits at the server.
-        if address != LOCAL_CLIENT and len(self._remote) == TRIES_PER_MINUTE:
-            free_at = max(free_at, self._remote[0] + 60)
+        if address != LOCAL_CLIENT and len(self._remote_times) == MAX_REMOTE_ATTEMPTS_PER_MINUTE:
+            free_at = max(free_at, self._remote_times[0] + 60)
         if free_at > now:
             return free_at - now
-        beyond = min(count + 1 - FREE_TRIES, 10)
-        wait_s = min(FIRST_WAIT_S * 2**beyond, LONGEST_WAIT_S) if beyond >= 0 else 0
-        self._tries[address] = count + 1, now + wait_s
+        beyond = min(count + 1 - ATTEMPTS_BEFORE_LOCKOUT, 10)
+        wait_s = min(MIN_LOCKOUT_S * 2**beyond, MAX_LOCKOUT_S) if beyond >= 0 else 0
+        self._attempts[address] = count + 1, now + wait_s
         if address != LOCAL_CLIENT:
-            self._remote.append(now)
+            self._remote_times.append(now)
         return 0.0
 
     def reset(self, address: str) -> None:
-        """Note a right password."""
-        self._tries.pop(address, None)
+        """Clear an address's attempts after a successful login."""
+        self._attempts.pop(address, None)
 
 
 class SessionManager:
-    """Signs the cookies. The key lasts for one run, and a signature for one password.
+    """Issues signed session cookies, which a restart or password change invalidates.
 
-    A session is known by a random token, which its forms must repeat.
+    Each session has a random token, which also serves as the CSRF token in its forms.
     """
 
     def __init__(self) -> None:
         self._key = secrets.token_bytes(32)
-        self._ended: dict[str, float] = {}
+        self._revoked_at: dict[str, float] = {}
 
     def create_cookie(self, password: PasswordHash) -> str:
-        """Return the cookie of a new session."""
+        """Start a session and return its cookie value."""
         return self._signer(password).dumps(secrets.token_urlsafe(24))
 
     def read_token(self, cookie: str, password: PasswordHash) -> str:
-        """Return the token of a session that lasts; else an empty one."""
+        """Return a cookie's session token, or "" if it is invalid, expired or revoked."""
         try:
-            token: str = self._signer(password).loads(cookie, max_age=int(SESSION_S))
+            token: str = self._signer(password).loads(cookie, max_age=int(SESSION_TTL_S))
         except BadData:
             return ""
-        return "" if token in self._ended else token
+        return "" if token in self._revoked_at else token
 
     def revoke(self, token: str) -> None:
-        """Refuse a session from now on, also if somebody has copied its cookie."""
+        """Invalidate a session, including any copies of its cookie."""
         now = clock.elapsed_s()
-        self._ended = {each: at for each, at in self._ended.items() if at + SESSION_S > now}
-        self._ended[token] = now
+        self._revoked_at = {
+            revoked: at for revoked, at in self._revoked_at.items() if at + SESSION_TTL_S > now
+        }
+        self._revoked_at[token] = now
 
     def _signer(self, password: PasswordHash) -> URLSafeTimedSerializer:
         salt = f"{password.serial} {password.hash}"

@@ -1,4 +1,4 @@
-"""One request to the console, and the page that answers it."""
+"""The request object passed to console handlers, and template rendering."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from palserver.node.node import ServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 
 CONSOLE_DIR = Path(__file__).parent
-"""Has ``templates`` and ``static``. A frozen program must bring both as data."""
+"""Contains ``templates`` and ``static``, which a frozen build must include as data files."""
 
 
-def duration(seconds: float) -> str:
-    """Return a time span in its two largest units, down to minutes."""
+def format_duration(seconds: float) -> str:
+    """Format a duration using its two largest units, down to minutes."""
     hours, minutes = divmod(int(max(seconds, 0) // 60), 60)
     if hours >= 24:
         return f"{hours // 24} d {hours % 24} h"
@@ -33,13 +33,13 @@ def duration(seconds: float) -> str:
 
 
 def build_url(path: str, **query: object) -> str:
-    """Return the address of a page; empty parameters are left out."""
-    given = urlencode({name: value for name, value in query.items() if value})
-    return f"{path}?{given}" if given else path
+    """Build a URL from a path and query parameters, omitting empty ones."""
+    query_string = urlencode({name: value for name, value in query.items() if value})
+    return f"{path}?{query_string}" if query_string else path
 
 
 def render_inline_code(text: str) -> Markup:
-    """Escape a message, and show its `commands` as code. An unpaired backtick stays as it is."""
+    """Escape a message as HTML, turning paired backticks into ``<code>`` elements."""
     parts = re.split(r"`([^`]+)`", text)
     code = Markup("<code>{}</code>")
     return Markup().join(code.format(part) if n % 2 else part for n, part in enumerate(parts))
@@ -55,7 +55,7 @@ _TEMPLATES = Environment(
 )
 _TEMPLATES.globals["link"] = build_url
 _TEMPLATES.filters.update(
-    duration=duration,
+    duration=format_duration,
     local_time=format_local_time,
     printable=escape_unprintable,
     number="{:,}".format,
@@ -65,13 +65,13 @@ _TEMPLATES.filters.update(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PageRequest:
-    """A browser's request that has passed the guard, with the means to answer it.
+    """A browser request that has passed the origin checks, with helpers to render the response.
 
     Attributes:
-        http: The request as it came, with its path and headers.
-        execute: Runs an administrator's command, and records the acts.
-        fields: The fields of the form, or for GET those of the query.
-        token: The token of the visitor's session; empty without login.
+        http: The underlying Starlette request.
+        run_command: Runs an admin command, and records any change in the audit log.
+        fields: The form fields of a POST, or the query parameters of a GET.
+        session_token: Empty unless the visitor is logged in.
     """
 
     node: ServerNode
@@ -82,23 +82,23 @@ class PageRequest:
 
     @property
     def audit_identity(self) -> dict[str, str]:
-        """The visitor as the events name an administrator."""
+        """The user and address under which the audit log records this visitor's actions."""
         address = self.http.client.host if self.http.client else ""
         return {"user": "console", "address": address}
 
     def field(self, name: str) -> str:
-        """Return a field without the blanks around it; empty if it is missing."""
+        """Return a field with surrounding whitespace removed, or "" if it is missing."""
         return self.fields.get(name, "").strip()
 
     def int_field(self, name: str) -> int:
-        """Return a field that is a whole number; else 0."""
+        """Return a field as a non-negative integer, or 0 if it is missing or invalid."""
         text = self.field(name)
         return int(text) if text.isdecimal() and len(text) <= 18 else 0
 
     def render(self, name: str, status: int = 200, **values: object) -> Response:
-        """Render a template."""
+        """Render a template as an HTML response, adding the variables that every page needs."""
         node = self.node
-        common = {
+        base_context = {
             "field": self.field,
             "token": self.session_token,
             "path": "/" if name == "overview" else self.http.scope["path"],
@@ -107,10 +107,10 @@ class PageRequest:
             "now_s": clock.wall_s(),
             "zone": time.strftime("UTC%z", time.localtime(clock.wall_s())),
         }
-        text = _TEMPLATES.get_template(f"{name}.html").render(common | values)
-        # The name of a file can have bytes that are no text.
+        text = _TEMPLATES.get_template(f"{name}.html").render(base_context | values)
+        # File names on the page may contain undecodable bytes.
         return HTMLResponse(text.encode(errors="replace"), status)
 
     def render_message(self, status: int, title: str, text: str) -> Response:
-        """Answer with a few sentences."""
+        """Render a page with a short success or error message."""
         return self.render("message", status, title=title, text=text, is_good=status < 400)

@@ -1,4 +1,4 @@
-"""The pages that look back: the events, and the usage report with its CSV."""
+"""The console's history pages: the audit events, and the usage report with its CSV export."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from palserver.history.page import LEGEND, render_chart, split_by_feature
 from palserver.history.report import HistoryReport, build_report, format_csv
 from palserver.history.usage_counter import local_day
 
-EVENTS_SHOWN = 100
-USUAL_DAYS = 30
-CHARTS_SHOWN = 30
+EVENTS_PER_PAGE = 100
+DEFAULT_PERIOD_DAYS = 30
+MAX_CHARTS = 30
 
-KINDS = {
+# The keys are both menu labels and values of the ``kind`` URL parameter.
+KIND_FILTERS = {
     "denials": ("denial",),
     "checkouts and returns": ("checkout", "return", "idle", "loan", "queued", "dequeued"),
     "idle seats": ("idle",),
@@ -34,46 +35,50 @@ KINDS = {
 
 
 async def show_events(request: PageRequest) -> Response:
-    """List the events of all servers, the newest first."""
-    now_s, since, until = clock.wall_s(), request.field("since"), request.field("until")
+    """Render one page of audit events from all servers, newest first, using the form's filters."""
+    now_s = clock.wall_s()
+    since = request.field("since")
+    until = request.field("until")
     try:
         since_us = parse_time(since, now_s) if since else 0
         before_us = parse_time(until, now_s, is_end=True) if until else MAX_TIMESTAMP_US
     except ValueError as error:
-        nothing = {"events": [], "missing": [f"Please {error}."], "older": 0}
-        return request.render("events", 400, kinds=KINDS, **nothing)
+        error_context = {"events": [], "missing": [f"Please {error}."], "next_cursor": 0}
+        return request.render("events", 400, kinds=KIND_FILTERS, **error_context)
     query = EventQuery(
         user=request.field("user"),
         feature=request.field("feature"),
-        kinds=KINDS.get(request.field("kind"), ()),
+        kinds=KIND_FILTERS.get(request.field("kind"), ()),
         since_us=since_us,
         before_us=request.int_field("before") or before_us,
-        limit=EVENTS_SHOWN + 1,
+        limit=EVENTS_PER_PAGE + 1,  # The extra event reveals whether there is another page.
     )
-    found: Mapping[str, Any] = await request.run_command("events", asdict(query))
-    events = found["events"][:EVENTS_SHOWN]
-    older = events[-1]["at_us"] if len(found["events"]) > EVENTS_SHOWN else 0
+    result: Mapping[str, Any] = await request.run_command("events", asdict(query))
+    events = result["events"][:EVENTS_PER_PAGE]
+    next_cursor = events[-1]["at_us"] if len(result["events"]) > EVENTS_PER_PAGE else 0
     return request.render(
-        "events", kinds=KINDS, events=events, missing=found["missing"], older=older
+        "events",
+        kinds=KIND_FILTERS,
+        events=events,
+        missing=result["missing"],
+        next_cursor=next_cursor,
     )
 
 
 async def show_usage(request: PageRequest) -> Response:
     """Show the report of a period, with the chart of ``palserver report --html``."""
     try:
-        since, until = _period(request)
+        since, until = _parse_date_range(request)
     except ValueError:
-        return _wrong_period(request)
-    report = await _report(request, since, until, by_group=True)
+        return _render_date_range_error(request)
+    report = await _load_report(request, since, until, by_group=True)
 
     def render() -> Response:
         days, only = split_by_feature(report.days), request.field("feature")
         names = [name for name in days if only in {"", name}]
         licensed = [name for name in names if any(d["limit"] or d["peak"] for d in days[name])]
         # The chart has only numbers and dates.
-        charts = {
-            name: Markup("".join(render_chart(days[name]))) for name in licensed[:CHARTS_SHOWN]
-        }  # noqa: S704
+        charts = {name: Markup("".join(render_chart(days[name]))) for name in licensed[:MAX_CHARTS]}  # noqa: S704
         return request.render(
             "usage",
             report=report,
@@ -89,37 +94,44 @@ async def show_usage(request: PageRequest) -> Response:
 
 
 async def send_csv(request: PageRequest) -> Response:
-    """Send what ``palserver report --csv`` writes."""
+    """Send the usage report as a CSV download, in the format of ``palserver report --csv``."""
     try:
-        since, until = _period(request)
+        since, until = _parse_date_range(request)
     except ValueError:
-        return _wrong_period(request)
-    report = await _report(request, since, until, by_group=request.field("by") == "group")
+        return _render_date_range_error(request)
+    report = await _load_report(request, since, until, by_group=request.field("by") == "group")
     text = await asyncio.to_thread(format_csv, report)
-    saved_as = {"content-disposition": f'attachment; filename="seats-{since}-{until}.csv"'}
-    return Response(text.encode("utf-8-sig"), headers=saved_as, media_type="text/csv")
+    headers = {"content-disposition": f'attachment; filename="seats-{since}-{until}.csv"'}
+    return Response(text.encode("utf-8-sig"), headers=headers, media_type="text/csv")
 
 
-def _period(request: PageRequest) -> tuple[str, str]:
+def _parse_date_range(request: PageRequest) -> tuple[str, str]:
+    """Return the report's first and last day as ISO dates. Raises ValueError."""
     until = date.fromisoformat(request.field("until") or local_day(clock.wall_s()).isoformat())
-    usual = max(until, date(1970, 1, 1)) - timedelta(days=USUAL_DAYS - 1)
-    since = date.fromisoformat(request.field("since") or usual.isoformat())
+    default_since = max(until, date(1970, 1, 1)) - timedelta(days=DEFAULT_PERIOD_DAYS - 1)
+    since = date.fromisoformat(request.field("since") or default_since.isoformat())
     if since > until:
         raise ValueError
     return since.isoformat(), until.isoformat()
 
 
-def _wrong_period(request: PageRequest) -> Response:
-    text = "Write the days as 2026-01-31, and the earlier one first."
-    return request.render_message(400, "That is no period", text)
+def _render_date_range_error(request: PageRequest) -> Response:
+    text = "Enter dates in the format 2026-01-31, with the earlier date first."
+    return request.render_message(400, "Invalid date range", text)
 
 
-async def _report(request: PageRequest, since: str, until: str, *, by_group: bool) -> HistoryReport:
+async def _load_report(
+    request: PageRequest, since: str, until: str, *, by_group: bool
+) -> HistoryReport:
+    """Build a usage report from the local history and that of the other servers.
+
+    ``by_group`` adds totals for the user and host groups in the options file, if it defines any.
+    """
     node = request.node
     options = node.files.options
     options = options if by_group and options and options.groups else None
-    asked = {"since": since, "until": until, "hosts": has_host_groups(options)}
-    others = await request.run_command("history", asked)
+    query = {"since": since, "until": until, "hosts": has_host_groups(options)}
+    peer_history = await request.run_command("history", query)
     return await asyncio.to_thread(
-        build_report, node.settings.state_dir, others, since, until, options
+        build_report, node.settings.state_dir, peer_history, since, until, options
     )

@@ -1,4 +1,4 @@
-"""Add its cause to a denial, at the moment of the decision: the rule, or who held the seats."""
+"""Capture why a checkout was denied: the rule that applied, or who held the seats at the time."""
 
 from __future__ import annotations
 
@@ -13,33 +13,36 @@ from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.seats import SeatGrant, SeatTable
 
-HOLDERS_SHOWN = 20
-SEATS_SEARCHED = 200
+MAX_LISTED_HOLDERS = 20
+MAX_SCANNED_SEATS = 200
 
-_SHORTAGES = (":seats-taken", ":reserved")
-_KEY_AS_FEATURE = "No license names this feature, whose name looks like a key."
+_NO_FREE_SEAT_ERRORS = (":seats-taken", ":reserved")
+_REDACTED_FEATURE_CAUSE = "This feature is not licensed, and its name looks like a secret key."
 
 
-def add_denial_cause(decision: RequestDecision, more: str = "") -> RequestDecision:
-    """Return the decision with ``cause`` and ``at_s`` in its denial."""
+def add_denial_cause(decision: RequestDecision, suffix: str = "") -> RequestDecision:
+    """Add the response's error message and a timestamp to any denial event, for the audit log."""
     body = decision.response.body
-    cause = str(body.get("detail") or f"{body.get('title')}.") + more
-    usage = [
-        replace(each, details={**each.details, "cause": cause, "at_s": clock.wall_s()})
-        if each.kind == "DENIED"
-        else each
-        for each in decision.usage_events
+    cause = str(body.get("detail") or f"{body.get('title')}.") + suffix
+    events = [
+        replace(event, details={**event.details, "cause": cause, "at_s": clock.wall_s()})
+        if event.kind == "DENIED"
+        else event
+        for event in decision.usage_events
     ]
     if str(body.get("type")).endswith(":feature-unknown"):
-        usage = [_without_key(each) for each in usage]
-    return replace(decision, usage_events=tuple(usage))
+        # The application may have passed a secret key as the feature name by mistake.
+        events = [_redact_feature_name(event) for event in events]
+    return replace(decision, usage_events=tuple(events))
 
 
-def _without_key(denial: UsageEvent) -> UsageEvent:
-    """Hide a key that a program has passed in place of the feature."""
-    if (hidden := hide_secrets(denial.feature)) == denial.feature:
+def _redact_feature_name(denial: UsageEvent) -> UsageEvent:
+    """Mask the feature name, and the cause that quotes it, if the name looks like a secret."""
+    if (redacted := hide_secrets(denial.feature)) == denial.feature:
         return denial
-    return replace(denial, feature=hidden, details={**denial.details, "cause": _KEY_AS_FEATURE})
+    return replace(
+        denial, feature=redacted, details={**denial.details, "cause": _REDACTED_FEATURE_CAUSE}
+    )
 
 
 class DenialExplainer:
@@ -52,29 +55,29 @@ class DenialExplainer:
     def add_cause(self, decision: RequestDecision, op: int) -> RequestDecision:
         """Return `add_denial_cause`, and the holders if seats are short. ``op`` counts writes."""
         body = decision.response.body
-        if not str(body.get("type")).endswith(_SHORTAGES):
+        if not str(body.get("type")).endswith(_NO_FREE_SEAT_ERRORS):
             return add_denial_cause(decision)
         feature = str(body.get("feature"))
         # A client in a loop is denied many times between two changes.
         if self._known[:2] != (feature, op):
-            self._known = feature, op, self._holders(feature)
+            self._known = feature, op, self._describe_holders(feature)
         return add_denial_cause(decision, self._known[2])
 
-    def _holders(self, feature: str) -> str:
+    def _describe_holders(self, feature: str) -> str:
         table, grants = self._table, dict[str, SeatGrant]()
-        for index in islice(table.held_indexes(feature), SEATS_SEARCHED):
+        for index in islice(table.held_indexes(feature), MAX_SCANNED_SEATS):
             if (seat := table.get_seat(feature, index)) and seat.grant:
                 grants[seat.grant.id] = seat.grant
-                if len(grants) == HOLDERS_SHOWN:
+                if len(grants) == MAX_LISTED_HOLDERS:
                     break
         if not grants:
             return ""
         more = table.seats_in_use(feature) - sum(grant.count for grant in grants.values())
         rest = f", and {more} more seat{'s' * (more != 1)} by others" if more > 0 else ""
-        return f" Held by {', '.join(map(_describe, grants.values()))}{rest}."
+        return f" Held by {', '.join(map(_describe_grant, grants.values()))}{rest}."
 
 
-def _describe(grant: SeatGrant) -> str:
+def _describe_grant(grant: SeatGrant) -> str:
     notes = [f"{grant.count} seats"] if grant.count > 1 else []
     notes += ["borrowed"] if grant.borrowed_until else ["lingering"] if is_lingering(grant) else []
     return format_user_host(grant.holder) + (f" ({', '.join(notes)})" if notes else "")

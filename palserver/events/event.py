@@ -1,4 +1,4 @@
-"""An event, and how one is asked for. No event has the id of a checkout: that returns the seat."""
+"""Audit events and queries. Events omit the checkout ID, which would let anyone release a seat."""
 
 from __future__ import annotations
 
@@ -19,29 +19,29 @@ ADMIN_EVENT_KINDS = ("remove", "reread", "password", "login")
 MAX_TIMESTAMP_US = 2**63 - 1
 TIME_FORMATS = "2026-01-31, 2026-01-31T10:02, 10:02, yesterday, or an age such as 30m, 2h or 7d"
 
-_KINDS = {"OUT": "checkout", "IN": "return", "DENIED": "denial"}
-_REASONS = {
+_EVENT_KINDS = {"OUT": "checkout", "IN": "return", "DENIED": "denial"}
+_REASON_MESSAGES = {
     "EXPIRED": "The client did not renew in time.",
     "REMOVED": "The administrator freed it.",
-    "LICENSE ENDED": "Its license has ended.",
-    "NOW BORROWED": "The seat has become a borrowed one.",
-    "NOW A LEASE": "The loan was returned, and its program goes on with the seat.",
-    "SILENT": "The client stopped asking.",
-    "IDLE": "Its user was idle for longer than TIMEOUT in the options file allows.",
+    "LICENSE ENDED": "The license has expired.",
+    "NOW BORROWED": "The checkout was converted to a borrowed seat.",
+    "NOW A LEASE": "The borrowed seat was converted back to a regular checkout.",
+    "SILENT": "The client stopped polling.",
+    "IDLE": "The user was idle for longer than the TIMEOUT in the options file.",
     "GIVEN UP": "The client gave up.",
 }
-_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
-_AGE = r"([0-9]{1,6}) ?([smhdw]|(?:sec|second|min|minute|hour|day|week)s?)(?: ago)?"
+_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
+_AGE_PATTERN = r"([0-9]{1,6}) ?([smhdw]|(?:sec|second|min|minute|hour|day|week)s?)(?: ago)?"
 
 
 class AuditEvent(NamedTuple):
-    """One row of ``events.db``.
+    """One row of ``events.db``. The field names are also JSON keys.
 
     Attributes:
-        at_us: Microseconds since 1970. No two events of a server have the same.
-        user: With ``host`` and ``address``, the client; for an act, the administrator, except that
-            ``remove`` has the user and host who lost the seat.
-        detail: Whole sentences. For a denial, its cause.
+        at_us: Unix time in microseconds, unique on each server.
+        user: With ``host`` and ``address``, identifies the client or administrator. For ``remove``,
+            the user and host are those who lost the seat.
+        detail: A human-readable description, such as the cause of a denial.
     """
 
     at_us: int
@@ -56,7 +56,7 @@ class AuditEvent(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventQuery:
-    """The newest ``limit`` events from ``since_us`` and before ``before_us``. Empty: any."""
+    """Selects the newest ``limit`` events in ``[since_us, before_us)``. Empty filters match all."""
 
     user: str = ""
     feature: str = ""
@@ -69,8 +69,8 @@ class EventQuery:
 def build_audit_event(usage: UsageEvent, at_us: int) -> AuditEvent:
     """Return what is kept of something that happened to a checkout."""
     checkout, holder, details = usage.checkout, usage.holder, usage.details
-    kind = "idle" if usage.reason == "IDLE" else _KINDS.get(usage.kind) or usage.kind.lower()
-    detail = str(details.get("cause") or _REASONS.get(usage.reason, usage.reason))
+    kind = "idle" if usage.reason == "IDLE" else _EVENT_KINDS.get(usage.kind) or usage.kind.lower()
+    detail = str(details.get("cause") or _REASON_MESSAGES.get(usage.reason, usage.reason))
     if isinstance(checkout, SeatGrant) and checkout.borrowed_until:
         until = format_utc(checkout.borrowed_until)[:16].replace("T", " ")
         kind = "loan" if usage.kind == "OUT" else kind
@@ -87,18 +87,18 @@ def build_audit_event(usage: UsageEvent, at_us: int) -> AuditEvent:
 
 
 def merge_events(events: Iterable[Mapping[str, Any]], limit: int) -> list[Mapping[str, Any]]:
-    """Merge what several servers have found. Clones of one machine have the same early events."""
-    once = {tuple(map(event.get, AuditEvent._fields)): event for event in reversed(list(events))}
-    return sorted(once.values(), key=lambda event: -event["at_us"])[:limit]
+    """Merge events from several servers, newest first, without duplicates from cloned machines."""
+    unique = {tuple(map(event.get, AuditEvent._fields)): event for event in reversed(list(events))}
+    return sorted(unique.values(), key=lambda event: -event["at_us"])[:limit]
 
 
 def format_local_time(at_s: float) -> str:
-    """Return a time in this machine's zone, as ``2026-01-31 10:02:07``."""
+    """Format a Unix time in the local time zone, as ``2026-01-31 10:02:07``."""
     return datetime.fromtimestamp(at_s, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S")
 
 
 def format_user_host(holder: Mapping[str, object]) -> str:
-    """Return ``user@host`` as one word."""
+    """Format a holder as ``user@host``, escaped so that it contains no whitespace."""
     return escape_as_word(
         "@".join(str(holder[name]) for name in ("user", "host") if holder.get(name))
     )
@@ -110,9 +110,9 @@ def parse_time(text: str, now_s: float, *, is_end: bool = False) -> int:
     A time without a zone is this machine's. With ``is_end``, a day or minute counts whole.
     """
     text = text.strip()
-    if age := re.fullmatch(_AGE, text.lower()):
-        return round((now_s - int(age[1]) * _UNITS_S[age[2][0]]) * 1e6)
-    written = _as_iso(text, date.fromisoformat(format_local_time(now_s)[:10]))
+    if age := re.fullmatch(_AGE_PATTERN, text.lower()):
+        return round((now_s - int(age[1]) * _SECONDS_PER_UNIT[age[2][0]]) * 1e6)
+    written = _normalize_to_iso(text, date.fromisoformat(format_local_time(now_s)[:10]))
     try:
         moment = datetime.fromisoformat(written)
         if is_end and not moment.microsecond:
@@ -124,8 +124,8 @@ def parse_time(text: str, now_s: float, *, is_end: bool = False) -> int:
         raise ValueError(f"write a time as {TIME_FORMATS}, got {text[:40]!r}") from None
 
 
-def _as_iso(text: str, today: date) -> str:
-    """Spell out what people leave out, or write in words."""
+def _normalize_to_iso(text: str, today: date) -> str:
+    """Expand shorthand such as ``9:30`` or ``yesterday 10:02 UTC`` to ISO 8601."""
     text = " ".join(text.upper().split()).replace(" UTC", "Z")
     text = re.sub(r"^(?=[0-9]{1,2}:)", "TODAY ", text)
     text = text.replace("TODAY", str(today)).replace("YESTERDAY", str(today - timedelta(days=1)))

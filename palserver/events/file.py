@@ -1,4 +1,4 @@
-"""``events.db``: one row for each event, in a file of bounded size. All calls block."""
+"""``events.db``, a size-limited SQLite database with one row per event. All calls block."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from palserver.events.event import MAX_TIMESTAMP_US, AuditEvent, EventQuery
 EVENTS_FILE = "events.db"
 SCHEMA_VERSION = 1
 
-LIMIT_BYTES = 100 * 1024 * 1024
+MAX_DATABASE_BYTES = 100 * 1024 * 1024
 """About a million events."""
 
 RESERVE_BYTES = 64 * 1024 * 1024
-"""The last free space of a disk, or the last tenth of a small one, is left to the seats."""
+"""Free disk space to leave for the seat table, capped at a tenth of the disk."""
 
-ROWS_AT_ONCE = 100
-"""Python's SQLite takes the interpreter's lock again after each statement."""
+INSERT_BATCH_SIZE = 100
+"""Rows per statement. Batching matters because sqlite3 reacquires the GIL after each statement."""
 
-DROPPED_AT_ONCE = 1_000
+DELETE_BATCH_SIZE = 1_000
 
 _SCHEMA = f"""
 PRAGMA journal_mode = WAL;
@@ -42,22 +42,22 @@ CREATE TABLE IF NOT EXISTS events (
 PRAGMA user_version = {SCHEMA_VERSION};
 """
 
-# A loop of checkouts, or of denials, must not wash out the loans and the administrator's acts.
-_SORT = """
+# Pruning is by category, so a flood of checkouts or denials cannot evict borrow or admin events.
+_GROUP = """
 CASE WHEN kind IN ('checkout', 'return', 'idle', 'queued', 'dequeued') THEN '' ELSE kind END
 """
-_LARGEST = f"""
-SELECT {_SORT} AS sort, count(*) FROM events GROUP BY sort
+_SELECT_LARGEST_CATEGORY = f"""
+SELECT {_GROUP} AS sort, count(*) FROM events GROUP BY sort
 ORDER BY sum(40 + length(feature) + length(user) + length(host) + length(detail)) DESC LIMIT 1
 """  # noqa: S608 - constants
-_DROP = f"""
-DELETE FROM events WHERE at_us IN (SELECT at_us FROM events WHERE {_SORT} = ? ORDER BY 1 LIMIT ?)
+_DELETE_OLDEST = f"""
+DELETE FROM events WHERE at_us IN (SELECT at_us FROM events WHERE {_GROUP} = ? ORDER BY 1 LIMIT ?)
 """  # noqa: S608
 
-_BLANKS = "_ \xa0\u3000"
-_LONGEST_NAME = 1_000
+_SPACE_CHARS = "_ \xa0\u3000"
+_MAX_USER_LENGTH = 1_000
 
-_READ = """
+_SELECT_EVENTS = """
 SELECT * FROM events WHERE at_us >= :since AND at_us < :before
     AND (:user = '' OR user GLOB :user OR user || '@' || host GLOB :user)
     AND (:feature = '' OR feature = :feature COLLATE NOCASE)
@@ -67,39 +67,39 @@ ORDER BY at_us DESC LIMIT :limit
 
 
 class EventDatabase:
-    """Adds events to the file of a state folder. One thread at a time may use it."""
+    """Appends events to ``events.db``. Not thread-safe."""
 
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / EVENTS_FILE
+    def __init__(self, state_dir: Path) -> None:
+        self.path = state_dir / EVENTS_FILE
         self._db: sqlite3.Connection | None = None
 
     def add(self, events: Sequence[AuditEvent]) -> None:
-        """Add events, and drop old ones at the limit. Raises OSError and sqlite3.Error."""
+        """Insert events, pruning old ones at the size limit. Raises OSError or sqlite3.Error."""
         disk = shutil.disk_usage(self.path.parent)
         if disk.free < min(RESERVE_BYTES, disk.total // 10):
             raise OSError(errno.ENOSPC, "The disk is nearly full")
-        if not self.path.exists():
+        if not self.path.exists():  # Recreate the file if it was moved or deleted.
             self.close()
         try:
             db = self._db or self._open()
-            for start in range(0, len(events), ROWS_AT_ONCE):
-                some = events[start : start + ROWS_AT_ONCE]
-                rows = ", ".join(["(?, ?, ?, ?, ?, ?, ?, ?)"] * len(some))
-                # Ignored are those of an earlier call that failed halfway.
-                add = f"INSERT OR IGNORE INTO events VALUES {rows}"  # noqa: S608
-                values = [*chain.from_iterable(some)]
+            for start in range(0, len(events), INSERT_BATCH_SIZE):
+                batch = events[start : start + INSERT_BATCH_SIZE]
+                placeholders = ", ".join(["(?, ?, ?, ?, ?, ?, ?, ?)"] * len(batch))
+                # OR IGNORE skips rows already written by an earlier call that failed partway.
+                statement = f"INSERT OR IGNORE INTO events VALUES {placeholders}"  # noqa: S608
+                values = [*chain.from_iterable(batch)]
                 try:
-                    db.execute(add, values)
+                    db.execute(statement, values)
                 except UnicodeEncodeError:
-                    db.execute(add, [*map(_storable, values)])
-                if _used_bytes(db) > LIMIT_BYTES:
-                    _make_room(db)
+                    db.execute(statement, [*map(_replace_surrogates, values)])
+                if _used_bytes(db) > MAX_DATABASE_BYTES:
+                    _prune_old_events(db)
         except sqlite3.Error:
             self.close()
             raise
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the connection. The next write reopens it."""
         if self._db is not None:
             self._db.close()
             self._db = None
@@ -109,13 +109,13 @@ class EventDatabase:
         self._db = sqlite3.connect(
             self.path, timeout=1.0, isolation_level=None, check_same_thread=False
         )
-        _check_version(self._db)
+        _check_schema_version(self._db)
         self._db.executescript(_SCHEMA)
         return self._db
 
 
-def _storable(value: object) -> object:
-    """A cause may cite the name of a file, which can have bytes that are no text."""
+def _replace_surrogates(value: object) -> object:
+    """Make a string valid UTF-8. An event may quote a file name with undecodable bytes."""
     return value.encode(errors="replace").decode() if isinstance(value, str) else value
 
 
@@ -125,20 +125,22 @@ def _used_bytes(db: sqlite3.Connection) -> int:
     return int(db.execute(query).fetchone()[0])
 
 
-def _make_room(db: sqlite3.Connection) -> None:
+def _prune_old_events(db: sqlite3.Connection) -> None:
     """Drop the oldest tenth of the sort of events that takes the most space."""
-    while _used_bytes(db) > 0.95 * LIMIT_BYTES and (largest := db.execute(_LARGEST).fetchall()):
+    while _used_bytes(db) > 0.95 * MAX_DATABASE_BYTES and (
+        largest := db.execute(_SELECT_LARGEST_CATEGORY).fetchall()
+    ):
         ((sort, count),) = largest
-        for left in range(count // 10 + 1, 0, -DROPPED_AT_ONCE):
-            db.execute(_DROP, (sort, min(left, DROPPED_AT_ONCE)))
+        for left in range(count // 10 + 1, 0, -DELETE_BATCH_SIZE):
+            db.execute(_DELETE_OLDEST, (sort, min(left, DELETE_BATCH_SIZE)))
 
 
-def read_events(folder: Path, query: EventQuery) -> list[dict[str, Any]]:
-    """Return the members of the events that match, the newest first. Raises ConfigError."""
-    path = folder / EVENTS_FILE
-    asked = {
-        "user": "".join(map(_pattern_of, query.user[:_LONGEST_NAME])),
-        # A command line can have bytes that are no text.
+def read_events(state_dir: Path, query: EventQuery) -> list[dict[str, Any]]:
+    """Query the audit database for matching events, newest first. Raises ConfigError."""
+    path = state_dir / EVENTS_FILE
+    parameters = {
+        "user": "".join(map(_char_to_glob, query.user[:_MAX_USER_LENGTH])),
+        # Command-line arguments can contain undecodable bytes.
         "feature": escape_unprintable(query.feature),
         "kinds": f" {' '.join(query.kinds)} " if query.kinds else "",
         "since": query.since_us,
@@ -146,38 +148,47 @@ def read_events(folder: Path, query: EventQuery) -> list[dict[str, Any]]:
         "limit": query.limit,
     }
     try:
-        if EVENTS_FILE not in {each.name for each in folder.iterdir()}:
+        if EVENTS_FILE not in {entry.name for entry in state_dir.iterdir()}:
             return []
         with closing(sqlite3.connect(path)) as db:
-            rows = db.execute(_READ, asked) if _check_version(db) else ()
+            rows = db.execute(_SELECT_EVENTS, parameters) if _check_schema_version(db) else ()
             return [AuditEvent._make(row)._asdict() for row in rows]
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
-            advice="Run this as the user of the server, and with its --state-dir.",
+            advice="Run this command as the server's user, with the same --state-dir.",
         ) from error
 
 
-def read_oldest_event_us(folder: Path) -> int:
-    """Return the time of the oldest event; `MAX_TIMESTAMP_US` if none can be read."""
-    place = f"{(folder / EVENTS_FILE).absolute().as_uri()}?mode=rw"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(place, uri=True)) as db:
+def read_oldest_event_us(state_dir: Path) -> int:
+    """Return the oldest event's timestamp, or `MAX_TIMESTAMP_US` if none can be read."""
+    uri = f"{(state_dir / EVENTS_FILE).absolute().as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
         return int(db.execute("SELECT min(at_us) FROM events").fetchone()[0] or MAX_TIMESTAMP_US)
     return MAX_TIMESTAMP_US
 
 
-def _pattern_of(char: str) -> str:
-    """Logs show a blank as ``_``, and Windows ignores the case of names; SQLite only of A to Z."""
-    if char in _BLANKS:
-        return f"[{_BLANKS}]"
-    if char == "\0" or "\ud800" <= char <= "\udfff":
+def _char_to_glob(char: str) -> str:
+    """Translate one character of a user name to a case-insensitive SQLite GLOB pattern.
+
+    Windows user names ignore case, but SQLite's NOCASE only handles ASCII. Spaces and underscores
+    match each other, because logs show a space as ``_``.
+    """
+    if char in _SPACE_CHARS:
+        return f"[{_SPACE_CHARS}]"
+    if (
+        char == "\0" or "\ud800" <= char <= "\udfff"
+    ):  # NUL and surrogates are not valid in a pattern.
         return "\ufffd"
-    cases = "".join({each for each in (char, char.lower(), char.upper()) if len(each) == 1})
+    cases = "".join(
+        {variant for variant in (char, char.lower(), char.upper()) if len(variant) == 1}
+    )
     return f"[{cases}]" if len(cases) > 1 or char in "*?[" else char
 
 
-def _check_version(db: sqlite3.Connection) -> int:
+def _check_schema_version(db: sqlite3.Connection) -> int:
+    """Return the schema version, which is 0 for a new database. Raises if it is too new."""
     version: int = db.execute("PRAGMA user_version").fetchone()[0]
     if version > SCHEMA_VERSION:
-        raise sqlite3.NotSupportedError("a newer palserver has written it")
+        raise sqlite3.NotSupportedError("it was written by a newer palserver")
     return version

@@ -1,4 +1,4 @@
-"""Note events at once, and write them on a thread, so that no answer waits for them."""
+"""Buffer audit events and write them on a worker thread, so responses never wait for the disk."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from palserver.licensing.usage_log import UsageEvent
 from palserver.model.alerts import Alert
 from palserver.state_dir.error_suppressor import ErrorSuppressor
 
-WRITE_S = 0.25
-RETRY_S = 2.0
+FLUSH_INTERVAL_S = 0.25
+RETRY_INTERVAL_S = 2.0
 
 UNWRITTEN_LIMIT = 20_000
-"""Events that wait in memory while the disk is full or slow. Further ones are only counted."""
+"""Maximum events to buffer while the disk is full or slow. The rest are counted and dropped."""
 
 EVENT_WRITE_ALERT = Alert(kind="history", text="The events cannot be written; see the log.")
 
@@ -31,43 +31,46 @@ log = logging.getLogger("palserver")
 
 
 class EventLog:
-    """The events of one server. Seats are served even if they cannot be written."""
+    """One server's audit log. Write failures never interrupt licensing."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder, self._file = folder, EventDatabase(folder)
-        self._unwritten: deque[tuple[int, UsageEvent | AuditEvent]] = deque()
-        self._writing = threading.Lock()
-        self._last_us = self._lost = 0
+    def __init__(self, state_dir: Path) -> None:
+        self._state_dir = state_dir
+        self._database = EventDatabase(state_dir)
+        self._buffer: deque[tuple[int, UsageEvent | AuditEvent]] = deque()  # (timestamp, event)
+        self._write_lock = threading.Lock()
+        self._last_us = 0  # The most recently assigned timestamp.
+        self._dropped_count = 0  # Events that did not fit in the buffer.
         self.is_failing = False
         self.error_suppressor = ErrorSuppressor("the events")
 
     def record(self, events: Iterable[UsageEvent | AuditEvent]) -> None:
-        """Note what has just happened. An `AuditEvent` gets its time here."""
+        """Timestamp events and buffer them for writing, dropping them if the buffer is full."""
         now_us = round(clock.wall_s() * 1e6)
-        # The clock of Windows ticks only 64 times a second; more than a second is a jump.
+        # Timestamps are primary keys, but the Windows clock ticks only 64 times per second. Keep
+        # counting from the last one, unless the clock was set back by a second or more.
         at_us = self._last_us if 0 <= self._last_us - now_us < 1_000_000 else now_us
         with self.error_suppressor:
             for event in events:
-                if len(self._unwritten) < UNWRITTEN_LIMIT:
+                if len(self._buffer) < UNWRITTEN_LIMIT:
                     at_us += 1
-                    self._unwritten.append((_time_of(event, at_us), event))
+                    self._buffer.append((_choose_timestamp(event, at_us), event))
                 else:
-                    self._lost += 1
+                    self._dropped_count += 1
         self._last_us = at_us
 
     async def flush_periodically(self) -> None:
-        """Write what is noted, until cancelled."""
+        """Write buffered events in the background until canceled."""
         while True:
-            await asyncio.sleep(RETRY_S if self.is_failing else WRITE_S)
+            await asyncio.sleep(RETRY_INTERVAL_S if self.is_failing else FLUSH_INTERVAL_S)
             await self.flush()
 
     async def flush(self) -> None:
-        """Write all that was noted before this call, or set ``is_failing``."""
-        if self._unwritten:
-            await asyncio.to_thread(self._write)
-        if self._lost and not self.is_failing:
-            lost, self._lost = self._lost, 0
-            detail = f"{lost} events are missing: the disk was full or too slow. See debug.log."
+        """Write all buffered events, or set ``is_failing``."""
+        if self._buffer:
+            await asyncio.to_thread(self._write_buffer)
+        if self._dropped_count and not self.is_failing:
+            dropped, self._dropped_count = self._dropped_count, 0
+            detail = f"{dropped} events are missing: the disk was full or too slow. See debug.log."
             self.record([AuditEvent(0, "gap", detail=detail)])
 
     async def read(self, query: EventQuery, server: str) -> dict[str, Any]:
@@ -76,52 +79,55 @@ class EventLog:
         missing = [f"The latest events of {server} are missing: they cannot be written."]
         missing *= self.is_failing or self.error_suppressor.has_failed_recently
         try:
-            found = await asyncio.to_thread(read_events, self._folder, query)
+            found = await asyncio.to_thread(read_events, self._state_dir, query)
         except PalError as error:
             found, missing = [], [f"The events of {server} are missing. {error.message}"]
-        return {"events": [each | {"server": server} for each in found], "missing": missing}
+        return {"events": [event | {"server": server} for event in found], "missing": missing}
 
     def close(self) -> None:
-        """Write the rest, and close the file. Blocks."""
-        self._write()
-        with self._writing, self.error_suppressor:
-            self._file.close()
+        """Write the remaining events and close the database. Blocks."""
+        self._write_buffer()
+        with self._write_lock, self.error_suppressor:
+            self._database.close()
 
-    def _write(self) -> None:
-        with self._writing:
-            noted = self._unwritten.copy()
-            if not noted:
+    def _write_buffer(self) -> None:
+        """Write buffered events to the database, keeping them for a retry after an I/O error."""
+        with self._write_lock:
+            batch = self._buffer.copy()
+            if not batch:
                 return
             # After an unexpected error the batch is dropped, or it would block all later events.
             with self.error_suppressor:
                 events = [
-                    each._replace(at_us=at_us)
-                    if isinstance(each, AuditEvent)
-                    else build_audit_event(each, at_us)
-                    for at_us, each in noted
+                    event._replace(at_us=at_us)
+                    if isinstance(event, AuditEvent)
+                    else build_audit_event(event, at_us)
+                    for at_us, event in batch
                 ]
                 try:
-                    self._file.add(events)
+                    self._database.add(events)
                 except (OSError, sqlite3.Error) as error:
-                    self._note_failure(error)
+                    self._on_write_error(error)
                     return
             self.is_failing = False
-            for _ in noted:
-                self._unwritten.popleft()
+            for _ in batch:
+                self._buffer.popleft()
 
-    def _note_failure(self, error: OSError | sqlite3.Error) -> None:
-        was_failing, self.is_failing = self.is_failing, True
+    def _on_write_error(self, error: OSError | sqlite3.Error) -> None:
+        """Mark the audit log as failing, and log a warning once per outage."""
+        was_failing = self.is_failing
+        self.is_failing = True
         if not was_failing:
-            advice = "Free space on this disk. If the file is damaged, move it away."
+            advice = "Free up disk space. If the file is corrupt, move it elsewhere."
             if isinstance(error, sqlite3.NotSupportedError):
-                advice = "Install that version again, or move the file away."
+                advice = "Reinstall that version, or move the file elsewhere."
             reason = getattr(error, "strerror", error)
-            log.warning("Cannot write %s: %s. %s", self._file.path, reason, advice)
+            log.warning("Cannot write %s: %s. %s", self._database.path, reason, advice)
 
 
-def _time_of(event: UsageEvent | AuditEvent, at_us: int) -> int:
-    """Folded denials are listed late, and get the time of the last one."""
+def _choose_timestamp(event: UsageEvent | AuditEvent, at_us: int) -> int:
+    """Return ``at_us``, except that a summary of repeated denials is backdated to the last one."""
     details = {} if isinstance(event, AuditEvent) else event.details
     at_s = details.get("at_s") if "repeats" in details or "others" in details else None
-    # A few microseconds keep those apart that have the same tick of a coarse clock.
+    # Add a few microseconds to keep timestamps distinct within one tick of a coarse clock.
     return round(at_s * 1e6) + at_us % 100 if isinstance(at_s, float) else at_us

@@ -1,4 +1,4 @@
-"""Prepare the account of a service on Linux. The functions need root, and else do nothing."""
+"""Set up the Linux service account. These functions do nothing unless run as root."""
 
 from __future__ import annotations
 
@@ -12,69 +12,80 @@ from pathlib import Path
 
 from palclient.errors import PalError
 
-COMMAND_S = 60
+COMMAND_TIMEOUT_S = 60
 
 
 def ensure_account(name: str) -> bool:
-    """Create a system account without a login, and return whether it is new. Raises PalError."""
+    """Create a no-login system account if needed, and return whether it is new. Raises PalError."""
     if not _is_root() or _find_id(name) is not None:
         return False
-    if "@" in name:
+    if "@" in name:  # Domain accounts cannot be created locally.
         raise PalError(f"There is no account {name}.", advice="Correct --user.")
     command = ["useradd", "--system", "--no-create-home", "--shell", "/usr/sbin/nologin", name]
-    # After a plain su, the PATH lacks these folders.
+    # After `su` without a login shell, the sbin directories are not on the PATH.
     environment = {**os.environ, "PATH": f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"}
     try:
         subprocess.run(
-            command, env=environment, capture_output=True, text=True, check=True, timeout=COMMAND_S
+            command,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=True,
+            timeout=COMMAND_TIMEOUT_S,
         )
     except (OSError, subprocess.SubprocessError) as error:
         cause = str(getattr(error, "stderr", "") or error).strip()
-        advice = "Create it yourself, or name another one with --user."
+        advice = "Create it manually, or specify another account with --user."
         raise PalError(f"Cannot create the account {name}: {cause}", advice=advice) from error
     return True
 
 
-def chown_private_files(name: str, paths: Iterable[Path]) -> Iterator[Path]:
-    """Give the account those of these files that only root can read, and yield them."""
-    if not (_is_root() and (number := _find_id(name))):
+def chown_private_files(user: str, paths: Iterable[Path]) -> Iterator[Path]:
+    """Transfer root-only files to the service account so it can read them, yielding each one.
+
+    Symlinks and files with other hard links are skipped.
+    """
+    if not (_is_root() and (uid := _find_id(user))):
         return
     for path in paths:
-        # What cannot be given away, the start of the service reports.
+        # Ignore failures here. The service reports unreadable files when it starts.
         with suppress(OSError):
-            found = path.lstat()
-            is_private = not found.st_mode & (stat.S_IRGRP | stat.S_IROTH)
-            is_plain = stat.S_ISREG(found.st_mode) and found.st_nlink == 1
-            if is_plain and is_private and found.st_uid == 0:
+            info = path.lstat()
+            is_private = not info.st_mode & (stat.S_IRGRP | stat.S_IROTH)
+            is_regular_file = stat.S_ISREG(info.st_mode) and info.st_nlink == 1
+            if is_regular_file and is_private and info.st_uid == 0:
                 if sys.platform != "win32":
-                    os.lchown(path, number, -1)
+                    os.lchown(path, uid, -1)
                 yield path
 
 
 def find_unreadable(name: str, paths: Iterable[Path]) -> Path | None:
-    """Return the first of these files that exists, and that the account cannot read."""
+    """Return the first existing path that the account cannot read, if any."""
     existing = filter(os.path.exists, paths)
-    return next((each for each in existing if _is_denied(name, "-r", each)), None)
+    return next((path for path in existing if _is_access_denied(name, "-r", path)), None)
 
 
-def find_unwritable(name: str, folder: Path) -> Path | None:
-    """Return the folder, or the one in which it would be made, if the account cannot write it."""
-    existing = next(filter(os.path.exists, (folder, *folder.parents)))
-    return existing if _is_denied(name, "-w", existing) else None
+def find_unwritable(name: str, directory: Path) -> Path | None:
+    """Return the directory, or its closest existing parent, if the account cannot write to it."""
+    existing = next(filter(os.path.exists, (directory, *directory.parents)))
+    return existing if _is_access_denied(name, "-w", existing) else None
 
 
-def _is_denied(name: str, test: str, path: Path) -> bool:
-    """Whether the account lacks a right to a file, by running ``test`` as that account."""
+def _is_access_denied(user: str, test_flag: str, path: Path) -> bool:
+    """Check a user's access by running ``test -r`` or ``test -w`` as that user.
+
+    Returns False if the check cannot be run, for example because this process is not root.
+    """
     if sys.platform != "win32" and _is_root():
         import pwd
 
         with suppress(KeyError, OSError, subprocess.SubprocessError):
-            group = pwd.getpwnam(name).pw_gid
-            groups = os.getgrouplist(name, group)
-            command = ["test", test, str(path)]
+            group = pwd.getpwnam(user).pw_gid
+            groups = os.getgrouplist(user, group)
+            command = ["test", test_flag, str(path)]
             return bool(
                 subprocess.call(
-                    command, user=name, group=group, extra_groups=groups, timeout=COMMAND_S
+                    command, user=user, group=group, extra_groups=groups, timeout=COMMAND_TIMEOUT_S
                 )
             )
     return False
@@ -85,7 +96,7 @@ def _is_root() -> bool:
 
 
 def _find_id(name: str) -> int | None:
-    if name.isdecimal():  # systemd takes a number without an account
+    if name.isdecimal():  # systemd accepts a numeric UID even if it has no account.
         return int(name)
     if sys.platform != "win32":
         import pwd

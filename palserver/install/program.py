@@ -1,4 +1,4 @@
-"""Find the command that starts palserver, in a Python environment or the bundle, and find etcd."""
+"""Locate the palserver and etcd executables, and parse service command lines."""
 
 from __future__ import annotations
 
@@ -13,30 +13,32 @@ from palclient.errors import ConfigError
 
 
 class InstalledService(NamedTuple):
-    """A service that is already installed: its flags of ``run``, and its account."""
+    """The ``palserver run`` flags and the account of an existing service."""
 
     flags: list[str]
     user: str
 
 
 def get_palserver_command() -> list[str]:
-    """Return the words that start ``palserver``."""
+    """Return the command that starts palserver, from a Python environment or a frozen bundle."""
     return [sys.executable] if is_frozen() else [sys.executable, "-m", "palserver"]
 
 
 def split_windows_command(command: str) -> list[str]:
-    r"""Undo ``subprocess.list2cmdline``.
+    r"""Split a Windows command line into arguments, reversing ``subprocess.list2cmdline``.
 
     >>> split_windows_command(r'--license "C:\a b\\" C:\c')
     ['--license', 'C:\\a b\\', 'C:\\c']
     """
 
-    def unquote(found: re.Match[str]) -> str:
-        pairs, is_escaped = divmod(len(found[1]), 2)
+    def unquote(match: re.Match[str]) -> str:
+        # Before a quote, each pair of backslashes means one, and an odd one escapes the quote.
+        pairs, is_escaped = divmod(len(match[1]), 2)
         return "\\" * pairs + '"' * is_escaped
 
-    words = re.findall(r'(?:\\[\\"]|"(?:\\[\\"]|[^"])*"|\S)+', command)
-    return [re.sub(r'(\\*)"', unquote, word) for word in words]
+    # An argument is a run of escape sequences, quoted strings and non-space characters.
+    args = re.findall(r'(?:\\[\\"]|"(?:\\[\\"]|[^"])*"|\S)+', command)
+    return [re.sub(r'(\\*)"', unquote, arg) for arg in args]
 
 
 def find_etcd(named: Path | None, search: str | None = None) -> Path:
@@ -47,8 +49,8 @@ def find_etcd(named: Path | None, search: str | None = None) -> Path:
     """
     folder = Path(sys.executable).parent
     names = [named] if named else [folder / "etcd", folder / "etcd.exe", "etcd"]
-    for found in filter(None, (shutil.which(str(name), path=search) for name in names)):
-        return Path(found).absolute()
+    for match in filter(None, (shutil.which(str(name), path=search) for name in names)):
+        return Path(match).absolute()
     if named:
         raise ConfigError(f"--etcd-program: {named} is not a program.", advice="Correct the path.")
     raise ConfigError(

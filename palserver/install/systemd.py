@@ -1,4 +1,4 @@
-"""Write and install the systemd unit of a server."""
+"""Generate, install and remove the server's systemd unit."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ DEFAULT_LICENSE = Path("/etc/palserver/license.dat")
 SERVICE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 """The PATH that systemd gives a service."""
 
-SYSTEMCTL_S = 120
-NOTIFY_S = 5.0
+SYSTEMCTL_TIMEOUT_S = 120
+NOTIFY_TIMEOUT_S = 5.0
 
-_ADVICE = "This needs root, on a machine with systemd. Without --install the unit is printed."
+_ROOT_ADVICE = "This requires root and systemd. Omit --install to print the unit instead."
 
-# With KillMode=mixed the server stops its etcd member itself, after it has handed over.
-_UNIT = """\
+# KillMode=mixed lets the server complete its handover before it stops its etcd member.
+_UNIT_TEMPLATE = """\
 [Unit]
 Description=palserver license server
 Wants=network-online.target
@@ -64,28 +64,31 @@ def render_unit(flags: Sequence[str], state_dir: Path, user: str) -> str:
     reload = [*get_palserver_command(), "reread", "--state-dir", str(state_dir)]
     state = ""
     if state_dir.parent == SERVICE_STATE_DIR.parent:
-        state = f"StateDirectory={_word(state_dir.name)}\nStateDirectoryMode=0700\n"
-    return _UNIT.format(user=user, start=_line(command), reload=_line(reload), state=state)
+        state = f"StateDirectory={_quote(state_dir.name)}\nStateDirectoryMode=0700\n"
+    return _UNIT_TEMPLATE.format(
+        user=user, start=_format_command(command), reload=_format_command(reload), state=state
+    )
 
 
-def _line(command: Sequence[str]) -> str:
+def _format_command(command: Sequence[str]) -> str:
+    """Quote a command for an ``Exec`` line in a systemd unit file."""
     if re.search(r"""['"\\]""", command[0]):
         raise ConfigError(
-            f"systemd starts no program with a quote or a backslash in its path: {command[0]}",
-            advice="Move it to another folder, such as /opt/palserver.",
+            f"systemd cannot run a program whose path contains a quote or backslash: {command[0]}",
+            advice="Move it to another directory, such as /opt/palserver.",
         )
-    # Variables are expanded in the arguments only.
-    arguments = [_word(each.replace("$", "$$")) for each in command[1:]]
-    return " ".join([_word(command[0]), *arguments])
+    # systemd expands $VARIABLES in the arguments, but not in the executable's path.
+    arguments = [_quote(arg.replace("$", "$$")) for arg in command[1:]]
+    return " ".join([_quote(command[0]), *arguments])
 
 
-def _word(text: str) -> str:
-    """Quote as systemd.syntax(7) says."""
+def _quote(text: str) -> str:
+    """Quote a value for a unit file, following systemd.syntax(7)."""
     if not text.isprintable():
         raise ConfigError(
-            f"{text!r} has a line break or another character that cannot be printed, so it cannot"
-            " be written into the service's file for systemd.",
-            advice="Rename that file or folder, or correct the value of the flag.",
+            f"{text!r} contains a line break or other unprintable character, so it cannot"
+            " be used in a systemd unit file.",
+            advice="Rename the file or directory, or correct the flag's value.",
         )
     if re.fullmatch(r"[\w/.:,@=+-]+", text):
         return text
@@ -93,11 +96,11 @@ def _word(text: str) -> str:
 
 
 def read_installed(name: str) -> InstalledService | None:
-    """Return what the unit of this name runs; None unless that is palserver."""
+    """Return an installed unit's flags and account, or None if it is not a palserver unit."""
     with suppress(OSError, ValueError):
         text = (UNIT_DIR / f"{name}.service").read_text("utf-8").replace("\\\n", " ")
         if start := re.search(r'^ExecStart=.*?palserver"? run (.*)', text, re.MULTILINE):
-            flags = [each.replace("%%", "%").replace("$$", "$") for each in shlex.split(start[1])]
+            flags = [arg.replace("%%", "%").replace("$$", "$") for arg in shlex.split(start[1])]
             return InstalledService(flags, ["root", *re.findall(r"(?m)^User=(\S+)", text)][-1])
     return None
 
@@ -114,59 +117,57 @@ def has_privilege_overrides(name: str) -> bool:
 
 
 def notify_ready() -> None:
-    """Tell systemd, if it asks, that the server listens: see sd_notify(3)."""
+    """Notify systemd that the server is listening, if running under it. See sd_notify(3)."""
     if sys.platform == "linux" and (name := os.environ.get("NOTIFY_SOCKET")):
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-            manager.settimeout(NOTIFY_S)
+            manager.settimeout(NOTIFY_TIMEOUT_S)
             manager.sendto(b"READY=1", re.sub("^@", "\0", name))
 
 
 def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) -> Path:
-    """Call ``prepare``, write a unit, and wait until it serves. Returns its file.
+    """Write, enable and start a systemd unit, and return its path. Raises PalError.
 
-    If the new unit does not start, the one that it has replaced is put back.
-
-    Raises:
-        PalError: It cannot be installed, or does not start.
+    ``prepare`` is called just before the file is written. If the new unit fails to start, the
+    previous one is restored.
     """
     path = UNIT_DIR / f"{name}.service"
-    # It fails without systemd or the right to use it, before anything is written.
+    # Fail before writing anything if systemd is missing or we are not allowed to control it.
     _systemctl("daemon-reload")
     try:
-        if old := path.read_bytes() if path.exists() else None:
-            _check_ours(path)
+        if old_unit := path.read_bytes() if path.exists() else None:
+            _require_palserver_unit(path)
         prepare()
         path.write_text(text, "utf-8")
     except OSError as error:
-        raise PalError(f"Cannot write {path}: {error.strerror}.", advice=_ADVICE) from error
+        raise PalError(f"Cannot write {path}: {error.strerror}.", advice=_ROOT_ADVICE) from error
     _systemctl("enable", path.name)
     try:
         _systemctl("restart", path.name)
     except PalError as error:
-        advice = f"`journalctl -u {name}` has the cause and the remedy."
-        if old and old != text.encode():
-            raise PalError(_put_back(path, old), advice=advice) from error
-        advice += " systemd keeps trying."
+        advice = f"Run `journalctl -u {name}` to see the cause and how to fix it."
+        if old_unit and old_unit != text.encode():
+            raise PalError(_restore_unit(path, old_unit), advice=advice) from error
+        advice += " systemd will keep retrying."
         raise PalError(f"{path} is installed, but does not start.", advice=advice) from error
     return path
 
 
-def _put_back(path: Path, old: bytes) -> str:
-    """Start the earlier unit again, and say how that has ended."""
+def _restore_unit(path: Path, old_unit: bytes) -> str:
+    """Roll back to the previous unit, and return a message describing the outcome."""
     try:
-        path.write_bytes(old)
+        path.write_bytes(old_unit)
         _systemctl("daemon-reload")
         _systemctl("restart", path.name)
     except (OSError, PalError):
-        return f"The new service does not start, and neither does the earlier {path}."
-    return f"The new service does not start. The earlier {path} is back, and runs."
+        return f"The new service failed to start, and so did the previous {path}."
+    return f"The new service failed to start. The previous {path} was restored and is running."
 
 
 def uninstall(name: str) -> Path:
-    """Stop and remove a unit. Returns its file. Raises PalError."""
+    """Stop and remove a systemd unit, and return its path. Raises PalError."""
     path = UNIT_DIR / f"{name}.service"
     try:
-        _check_ours(path)
+        _require_palserver_unit(path)
         _systemctl("disable", "--now", path.name)
         path.unlink()
     except OSError as error:
@@ -175,15 +176,17 @@ def uninstall(name: str) -> Path:
     return path
 
 
-def _check_ours(path: Path) -> None:
+def _require_palserver_unit(path: Path) -> None:
     if not re.search(rb'palserver"? run', path.read_bytes()):
-        raise ConfigError(f"{path} is not a unit of palserver.", advice="Use another --name.")
+        raise ConfigError(f"{path} is not a palserver unit.", advice="Use another --name.")
 
 
 def _systemctl(*arguments: str) -> None:
     command = ["systemctl", *arguments]
     try:
-        subprocess.run(command, capture_output=True, text=True, check=True, timeout=SYSTEMCTL_S)
+        subprocess.run(
+            command, capture_output=True, text=True, check=True, timeout=SYSTEMCTL_TIMEOUT_S
+        )
     except (OSError, subprocess.SubprocessError) as error:
         cause = str(getattr(error, "stderr", "") or error).strip()
-        raise PalError(f"`{' '.join(command)}` failed: {cause}", advice=_ADVICE) from error
+        raise PalError(f"`{' '.join(command)}` failed: {cause}", advice=_ROOT_ADVICE) from error

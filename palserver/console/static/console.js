@@ -1,44 +1,45 @@
-// Keeps a page current: asks for it again, and replaces the parts that have changed.
+// Live updates: polls the current page, and replaces the data-live elements that have changed.
 "use strict";
 
-const everyMs = 1000 * document.body.dataset.everyS;
+const refreshIntervalMs = 1000 * document.body.dataset.everyS;
 const stale = document.getElementById("stale");
 const search = document.getElementById("search");
-let timer, asking, selectedAt = 0, updatedAt = new Date();
+let timer, activeController, selectedAt = 0, updatedAt = new Date();
 
-function replace(part, fresh) {
+// Preserves focus and scroll positions, and leaves recently selected text alone for copying.
+function replaceContent(element, fresh) {
   const selection = getSelection();
-  const isSelected = !selection.isCollapsed && selection.containsNode(part, true);
+  const isSelected = !selection.isCollapsed && selection.containsNode(element, true);
   const isBeingCopied = isSelected && Date.now() < selectedAt + 20000;
-  if (!fresh || isBeingCopied || part.innerHTML === fresh.innerHTML) return;
-  const focused = part.contains(document.activeElement) && document.activeElement.href;
-  const scrolled = [...part.querySelectorAll(".scroll")].map((each) => each.scrollLeft);
-  part.replaceChildren(...fresh.childNodes);
-  part.querySelectorAll(".scroll").forEach((each, at) => (each.scrollLeft = scrolled[at] ?? 0));
-  [...part.querySelectorAll("a")].find((a) => a.href === focused)?.focus({ preventScroll: true });
+  if (!fresh || isBeingCopied || element.innerHTML === fresh.innerHTML) return;
+  const href = element.contains(document.activeElement) && document.activeElement.href;
+  const offsets = [...element.querySelectorAll(".scroll")].map((box) => box.scrollLeft);
+  element.replaceChildren(...fresh.childNodes);
+  element.querySelectorAll(".scroll").forEach((box, index) => (box.scrollLeft = offsets[index] ?? 0));
+  [...element.querySelectorAll("a")].find((a) => a.href === href)?.focus({ preventScroll: true });
 }
 
 async function update() {
   clearTimeout(timer);
-  asking?.abort();
+  activeController?.abort();
   if (document.hidden) return;
-  const own = (asking = new AbortController());
-  const deadline = setTimeout(() => own.abort(), 10000);
-  let waitMs = everyMs, problem = "This server does not answer.";
+  const controller = (activeController = new AbortController());
+  const deadline = setTimeout(() => controller.abort(), 10000);
+  let waitMs = refreshIntervalMs, problem = "This server is not responding.";
   try {
-    const answer = await fetch(location.href, {
+    const response = await fetch(location.href, {
       headers: { Accept: "text/html" },
-      signal: own.signal,
+      signal: controller.signal,
     });
-    if (answer.redirected) return location.reload(); // the session has ended
-    if (answer.headers.has("Retry-After")) {
+    if (response.redirected) return location.reload(); // The session has expired.
+    if (response.headers.has("Retry-After")) {
       problem = "This server is busy.";
-      waitMs = Math.max(waitMs, 1000 * answer.headers.get("Retry-After") || 0);
+      waitMs = Math.max(waitMs, 1000 * response.headers.get("Retry-After") || 0);
     }
-    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
     if (page.getElementById("top")) {
-      for (const part of document.querySelectorAll("[data-live]")) {
-        replace(part, page.getElementById(part.id));
+      for (const element of document.querySelectorAll("[data-live]")) {
+        replaceContent(element, page.getElementById(element.id));
       }
       problem = "";
       updatedAt = new Date();
@@ -47,22 +48,22 @@ async function update() {
     // The problem is shown below.
   }
   clearTimeout(deadline);
-  if (own !== asking) return;
-  const text = problem && `${problem} The page shows the state of ${updatedAt.toLocaleString()}.`;
+  if (controller !== activeController) return; // A newer request has replaced this one.
+  const text = problem && `${problem} Last updated: ${updatedAt.toLocaleString()}.`;
   if (stale.textContent !== text) stale.textContent = text;
   stale.hidden = !problem;
   timer = setTimeout(update, waitMs);
 }
 
-function find(event) {
+function onSearch(event) {
   event.preventDefault();
   history.replaceState(null, "", `/?${new URLSearchParams(new FormData(search))}`);
   clearTimeout(timer);
   timer = setTimeout(update, 200);
 }
 
-search?.addEventListener("input", find);
-search?.addEventListener("submit", find);
+search?.addEventListener("input", onSearch);
+search?.addEventListener("submit", onSearch);
 document.addEventListener("selectionchange", () => (selectedAt = Date.now()));
 document.addEventListener("visibilitychange", update);
-timer = setTimeout(update, everyMs);
+timer = setTimeout(update, refreshIntervalMs);

@@ -9,7 +9,7 @@ from palserver.events.event import AuditEvent, EventQuery, parse_time
 
 
 def test_a_flood_washes_out_only_its_own_sort(tmp_path, monkeypatch):
-    monkeypatch.setattr(file, "LIMIT_BYTES", 300_000)
+    monkeypatch.setattr(file, "MAX_DATABASE_BYTES", 300_000)
     events = file.EventDatabase(tmp_path)
     events.add(
         [AuditEvent(n, kind) for n, kind in enumerate(["loan", "remove", "denial", "checkout"])]
