@@ -1,67 +1,62 @@
 """Three license servers that elect a master and share their seat table through etcd.
 
     primary (master)        secondary (standby)       tertiary (never serves)
-    grants the seats        follows the table         follows the table
-      |   triad.db            ^   triad.db              ^   triad.db: its copy of the table
+    grants seats            replicates the table      replicates the table
+      |   triad.db            ^   triad.db              ^   triad.db: local copy of the table
       v writes                | watches                 | watches
-    +---------------------------------------------------------------------------------+
-    | etcd   live/servers/*   a key for each running server; ends with its etcd lease |
-    |        live/master      the master key; ends with the master's etcd lease       |
-    |        table/held/*     a row for each checkout                                 |
-    |        table/mark       the id of the last write to the table                   |
-    +---------------------------------------------------------------------------------+
+    +-----------------------------------------------------------------------------------+
+    | etcd   live/servers/*   one key per running server, attached to its etcd lease    |
+    |        live/master      the master key, attached to the master's etcd lease       |
+    |        table/held/*     one row per checkout                                      |
+    |        table/mark       the ID of the last write to the table                     |
+    +-----------------------------------------------------------------------------------+
 
-The servers agree only through etcd, a store that confirms a write when two of its three members
-have it. An *etcd lease* is a timer that its owner must keep renewing, or else etcd deletes the keys
-that are attached to it. A *term* is the time from one election until that master stops serving.
-Each election draws a random *election token*, which tells its term from all others, even if a
-restored etcd repeats the term's number. Each server *polls* etcd, normally every 0.75 s: it renews
-its etcd lease, reads which servers run and who is master, and acts on that.
+As in Patroni, consensus is left to etcd, which commits a write once two of its three members have
+it. The *master key* is the equivalent of Patroni's leader lock. It is attached to an *etcd lease*,
+so etcd deletes it unless the master renews the lease within its TTL. Each server runs an HA loop,
+normally every 0.75 s: it renews its lease, reads the cluster state, and acts on it. One iteration
+is a *poll*.
 
-Why two masters cannot both grant a seat:
+A *term* lasts from an election until that master steps down, and is unrelated to etcd's Raft term.
+A restored etcd can reuse term numbers, so each term also has a random *election token*.
 
-1. One server has the master key. It takes that key in a transaction that fails if the key or the
-   seat table has changed since its last read (`EtcdSession.elect`).
-2. A client hears of a grant only after etcd has stored it (`serving.master`), and etcd stores it
-   only if the writer still has the master key and knows the last write (`Replica._commit`). This is
-   the *fence*. A master that was frozen or cut off may believe that it is still master, but its
-   write fails, and its client gets no seat.
-3. A server runs for master only when its table has the last write (`Election._is_candidate`). So it
-   knows each seat that earlier masters have granted.
-4. The renewal of a seat usually writes nothing, so the fence cannot stop it. An old master could go
-   on renewing a seat that the new master lets expire and grants again. So a master stops by its own
-   clock before its etcd lease can end (`Election.is_master`), and the next master waits until that
-   time has surely passed (`EtcdSession.vacant_at`). It then gives each held seat a whole ttl.
-5. An etcd that is new or restored from a snapshot has forgotten grants. Each server compares etcd
-   with its own local copy (`Lineage.contains`), and nobody serves until the server with the latest
-   copy has written that copy back to etcd (`Replica.repair`).
+Why two masters cannot grant the same seat:
 
-All of this assumes that etcd's members agree. They may not after two machines have been reverted to
-snapshots; `DivergenceMonitor` detects that for the managed etcd.
+1. Mutual exclusion. Only one server holds the master key. It is acquired by a compare-and-swap
+   transaction, which fails if the key or the seat table has changed since the candidate's last read
+   (`EtcdSession.acquire_master_key`).
+2. Fencing. A grant is acknowledged only after etcd has committed it (`palserver.node.master`), and
+   the commit requires that the writer still holds the master key and knows the last write
+   (`SeatTableReplica._commit`). A paused or partitioned master may not know that it was deposed,
+   but its write fails, so its client gets no seat.
+3. No lag on failover. A server is a candidate only if its replica contains the last write
+   (`MasterElector._is_candidate`), so it knows every seat that previous masters granted.
+4. Non-overlapping terms. Seat renewals usually write nothing, so they cannot be fenced. A deposed
+   master could keep renewing a seat that its successor expires and grants again. A master therefore
+   steps down by its local clock before its etcd lease can expire (`MasterElector.is_master`). The
+   successor waits until that deadline must have passed (`EtcdSession.safe_takeover_at`), and then
+   gives every held seat a full TTL.
+5. Recovery from data loss. A new or restored etcd is missing committed grants. Each server compares
+   etcd with its local copy (`SeatTableLineage.contains`), and none serves until the most recent
+   copy has been written back. This is called a *repair* (`SeatTableReplica.repair`).
 
-The waits need no clocks that agree, only clocks that run at most 2 % too fast or too slow.
-docs/explanation/high-availability.md lists the cases in which use can still exceed the license.
-tests/simulation/etcd_triad runs this code under faults, also with single safeguards removed.
+All of this assumes that the etcd members are consistent. They can diverge if two machines are
+reverted to snapshots, which `managed_etcd.divergence_monitor` detects for the managed etcd.
 
-Where to change what:
+The deadlines do not require synchronized clocks, only a drift of at most 2% in either direction.
+docs/explanation/high-availability.md lists the cases in which usage can still exceed the license.
+tests/simulation/etcd_triad runs this code under faults, and with individual safeguards removed.
 
-    the server        node (the `Node` of a triad), store (its `Store`, which polls etcd),
-                      configuration (flags and license), prefix (its key prefix in etcd)
-    who is master     election (who runs for master, and who gives way),
-                      session (the etcd lease, the master key, when it is safe to take over),
-                      roster (which servers run, and in which role),
-                      readiness (when a server shows ``standby``),
-                      lone_servers (no election while one of the three serves alone)
-    the seats         replica (load, follow, write behind the fence, restore in etcd),
-                      rows (their form in etcd, merging), lineage (which writes a table has),
-                      local_copy (triad.db), growth (from one server to three, and back)
-    warnings          alerts (uncounted seats), absent_servers, snapshot_reset, clocks,
-                      health and versions (of etcd), conditions (those of the other servers)
-    administration    administration (commands), relay (to the other servers), password,
-                      histories (usage reports), history_copies (their copies in etcd)
-    etcd's client     etcd (requests, retries), gateway (HTTP), background_loop
-    etcd's members    own_member (``--with-etcd``), member_config, membership,
-                      divergence and divergence_monitor (conflicting data after a revert)
-    whom they trust   key_certificates (from the license's keys), key_changes (a new license),
-                      certificates (files, as the alternative), handshakes (why one is refused)
+    node             `TriadNode`, a running server
+    store            `EtcdStore`, which runs the HA loop
+    configuration    timeouts, server IDs, and the etcd client and its TLS files
+    prefix           discovery of the triad's key prefix in etcd
+    health_exchange  sharing each server's health with its peers
+    election/        master election, standby readiness and split-brain protection
+    replication/     the seat table in etcd, its replicas, repair and migration
+    monitoring/      alerts about missing servers, data loss, clock skew and rollbacks
+    admin/           admin commands that span the three servers
+    history/         usage history collection and backups
+    etcd/            the etcd client, health checks, member configuration and certificates
+    managed_etcd/    the etcd member that ``--with-etcd`` runs
 """

@@ -1,7 +1,4 @@
-"""Work out from the settings and the license what a server needs in a triad.
-
-That is its timeouts, the ids of the three servers, and a client and certificates for etcd.
-"""
+"""Derive a triad server's timeouts, IDs and etcd client from its settings and license."""
 
 from __future__ import annotations
 
@@ -58,11 +55,9 @@ log = logging.getLogger("palserver")
 
 
 def etcd_lease_ttl_s(license_file: LicenseFile) -> int:
-    """Return the length of a server's etcd lease, in seconds.
+    """Return the etcd lease TTL: how long an unresponsive server is still considered running.
 
-    A server that stops answering still counts as running for that long. If the license sets
-    HEARTBEAT_INTERVAL to n seconds, the length is 3n + (n - 1) seconds, as FLEXnet documents. For
-    example, an interval of 3 s gives 11 s.
+    A HEARTBEAT_INTERVAL of n seconds in the license gives 3n + (n - 1), as FLEXnet documents.
     """
     if license_file.servers[0].heartbeat_interval_s is None:
         return DEFAULT_LEASE_S
@@ -71,35 +66,31 @@ def etcd_lease_ttl_s(license_file: LicenseFile) -> int:
 
 
 def min_safe_ttl_s(license_file: LicenseFile) -> float:
-    """Return the shortest ttl with which programs keep their seats through any failover."""
-    lease = etcd_lease_ttl_s(license_file)
-    return float(math.ceil(timing.min_ttl_for_failover_s(lease + leader_change_delay_s(lease))))
+    """Return the shortest seat TTL that lets clients keep their seats through any failover."""
+    lease_s = etcd_lease_ttl_s(license_file)
+    return float(math.ceil(timing.min_ttl_for_failover_s(lease_s + leader_change_delay_s(lease_s))))
 
 
 def with_default_ttl(settings: Settings, license_file: LicenseFile) -> Settings:
-    """Return ``settings`` with a default ttl filled in, if the administrator has set none.
-
-    The default is long enough that programs keep their seats through a failover.
-    """
+    """Return ``settings`` with the TTL defaulted to a value that outlasts a failover."""
     return replace(settings, ttl=settings.ttl or max(DEFAULT_TTL_S, min_safe_ttl_s(license_file)))
 
 
 def ttl_for_digest_s(settings: Settings, license_file: LicenseFile) -> float:
-    """Return the ttl that this server reports when the three servers compare their settings.
+    """Return the TTL to include in the configuration digest that the servers compare.
 
-    If the administrator has set a ttl, that is the result. Otherwise it is the default ttl of
-    release 0.2, even if this server uses another default. During an upgrade, old and new servers
-    would otherwise warn that their settings differ.
+    The default is pinned to that of release 0.2, to avoid false mismatch warnings during a rolling
+    upgrade.
     """
     default_s = math.ceil(timing.min_ttl_for_failover_s(etcd_lease_ttl_s(license_file) + 3.5))
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
 
 
 def build_server_info(files: LoadedFiles, name: str = "", digests: str = "") -> PublishedServerInfo:
-    """Return the description of this server that it publishes in etcd for the other two.
+    """Build the record with which this server registers in etcd.
 
-    ``name`` is this server's ``port@host``. ``digests`` are hashes of its settings, license and
-    options file, by which the servers notice that their files differ.
+    ``name`` is its ``port@host``. ``digests`` are hashes of its configuration, which let peers
+    detect a mismatch.
     """
     lines = files.license.servers
     servers = list_server_ids(lines)
@@ -115,21 +106,18 @@ def build_server_info(files: LoadedFiles, name: str = "", digests: str = "") -> 
 
 
 def read_triad_files(settings: Settings, active_line: ServerLine | None = None) -> LoadedFiles:
-    """Read the server's license and other files, and for a triad also its certificates for etcd.
+    """Load the server's files, including the etcd certificates if the license is for a triad.
 
-    At a reread, ``running`` is the SERVER line with which this server is running; at the start it
-    is None. Blocks. Raises ConfigError.
+    ``active_line`` is the SERVER line in use, or None at startup. Blocks. Raises ConfigError.
     """
     files = load_files(settings, active_line)
     return with_etcd_files(files) if files.license.is_triad else files
 
 
 def with_etcd_files(files: LoadedFiles) -> LoadedFiles:
-    """Read the TLS certificates for etcd, and return a copy of ``files`` that includes them.
+    """Return a copy of ``files`` with the TLS configuration for connecting to etcd.
 
-    ``files`` has the settings and the license that a triad's server has loaded. If the settings
-    call for an etcd program or a file with etcd's password, those are checked too. Blocks. Raises
-    ConfigError.
+    Also validates the etcd executable and login file, if configured. Blocks. Raises ConfigError.
     """
     settings = files.settings
     if settings.etcd_login:
@@ -177,37 +165,36 @@ def _make_reloadable(current: ssl.SSLContext) -> ReloadableSSLContext:
 
 
 def _find_server_keys(settings: Settings, files: LoadedFiles) -> tuple[str, ...]:
-    """Return the public keys of the SERVER lines, from which etcd's TLS certificates are derived.
+    """Return the license's server public keys, from which etcd's TLS certificates are derived.
 
-    The result is empty when no certificates are derived: a SERVER line has no ``KEY``, or the
-    administrator has provided certificate files. Raises ConfigError if certificates are to be
-    derived, but this server lacks the private key for its SERVER line.
+    Returns an empty tuple if certificate files are used instead, either because the administrator
+    provided them or because a SERVER line has no ``KEY``. Raises ConfigError if this server's
+    private key is needed but missing.
     """
-    is_named = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
-    keys = tuple(each.key or "" for each in files.license.servers)
+    has_tls_settings = settings.etcd_ca or settings.etcd_cert or settings.etcd_key
+    keys = tuple(line.key or "" for line in files.license.servers)
     if (
-        is_named
+        has_tls_settings
         or any(map(os.path.lexists, _default_certificate_paths(settings, files)))
         or not all(keys)
     ):
         return ()
     if files.signer is None:
         raise ConfigError(
-            f"etcd needs this server's key, but no {SERVER_KEY_FILE} beside the license has the KEY of the"
-            f" SERVER line for {get_server_host(files.server)}, or it cannot be read.",
-            advice="If the license is new, check that line: its KEY must be the key in this"
-            f" machine's request. Otherwise put {SERVER_KEY_FILE} there, or name it with --server-key"
-            f" FILE. If the other servers have {CA_FILE}, this one needs its files of"
+            f"etcd requires this server's private key, but no readable {SERVER_KEY_FILE} next to"
+            f" the license matches the KEY on the SERVER line for {get_server_host(files.server)}.",
+            advice="If the license is new, check that its KEY matches this machine's license"
+            f" request. Otherwise, put {SERVER_KEY_FILE} next to the license or set --server-key"
+            f" FILE. If the other servers use {CA_FILE}, install this server's files from"
             " `palserver etcd-certificates` instead.",
         )
     return keys
 
 
 def derive_credentials(files: LoadedFiles, local_member: EtcdMember) -> MemberCredentials | None:
-    """Return the TLS certificates and private key for this machine's etcd member ``own``.
+    """Derive the local etcd member's TLS credentials from the server key and the license.
 
-    They are derived from the server's signing key and the public keys on the SERVER lines. Returns
-    None if the triad uses certificate files instead.
+    Returns None if the triad uses certificate files instead.
     """
     if files.signer and files.etcd_keys:
         return derive_member_credentials(files.signer.key, local_member.host, files.etcd_keys)
@@ -227,76 +214,79 @@ def _is_plain_http(url: str) -> bool:
 def find_etcd_members(
     settings: Settings, files: LoadedFiles
 ) -> tuple[EtcdMember, list[EtcdMember]]:
-    """Return this machine's etcd member, and the list of all three. Raises ConfigError."""
+    """Return the local etcd member and all three, one per SERVER line. Raises ConfigError."""
     lines = files.license.servers
-    members = build_members([each.host for each in lines], settings.etcd_port or DEFAULT_PORT)
+    members = build_members([line.host for line in lines], settings.etcd_port or DEFAULT_PORT)
     if files.etcd_keys:
         members = [
-            replace(e, public_key=key) for e, key in zip(members, files.etcd_keys, strict=True)
+            replace(member, public_key=key)
+            for member, key in zip(members, files.etcd_keys, strict=True)
         ]
     return members[lines.index(files.server)], members
 
 
 def _default_certificate_paths(settings: Settings, files: LoadedFiles) -> tuple[Path, Path]:
-    """Return the default paths of two TLS files for etcd, which lie beside the license.
-
-    The first is the certificate of the certificate authority. The second has the certificate of
-    this machine's etcd member.
-    """
-    folder = find_certificate_dir(files.license)
-    return folder / CA_FILE, folder / find_etcd_members(settings, files)[0].certificate_file
+    """Return the default paths of the CA certificate and the local etcd member's certificate."""
+    directory = find_certificate_dir(files.license)
+    return directory / CA_FILE, directory / find_etcd_members(settings, files)[0].certificate_file
 
 
 def find_member_tls_files(settings: Settings, files: LoadedFiles) -> tuple[Path, Path, Path]:
-    """Return the paths of the TLS files for the etcd member that this server starts.
+    """Return the CA, certificate and key paths for the etcd member that this server runs.
 
-    They are the certificate authority's file, the member's certificate, and its private key. Raises
-    ConfigError if one of the first two is missing.
+    Raises ConfigError if the CA file or the certificate is missing.
     """
-    usual_ca, usual_cert = _default_certificate_paths(settings, files)
-    ca = settings.etcd_ca or usual_ca
-    cert = settings.etcd_cert or usual_cert
+    default_ca, default_cert = _default_certificate_paths(settings, files)
+    ca = settings.etcd_ca or default_ca
+    cert = settings.etcd_cert or default_cert
     for path in (ca, cert):
-        if not os.path.exists(path):  # noqa: PTH110 - Path raises in a closed folder
+        if not os.path.exists(path):  # noqa: PTH110 - Path.exists can raise PermissionError
             raise ConfigError(
-                f"This server's member of etcd needs {path}, which is missing.",
+                f"This server's etcd member requires {path}, which is missing.",
                 path=str(path),
-                advice="Run `palserver etcd-certificates` once for all three machines, and put its"
-                " *.pem files beside the license on each. Only a license with a KEY on each SERVER"
-                " line needs none of them.",
+                advice="Run `palserver etcd-certificates` once, and put the generated *.pem files"
+                " next to the license on all three machines. They are required unless every SERVER"
+                " line has a KEY.",
             )
     return ca, cert, settings.etcd_key or cert
 
 
 def _list_etcd_urls(settings: Settings, files: LoadedFiles) -> list[str]:
-    """Return the URLs of etcd's members. Raises ConfigError."""
+    """Return the URLs of the managed etcd, or the validated ``--etcd`` list.
+
+    Raises ConfigError for a malformed URL, or an HTTP URL combined with TLS settings.
+    """
     if settings.with_etcd:
         return [each.url() for each in find_etcd_members(settings, files)[1]]
     urls = list(
         dict.fromkeys(each.strip().rstrip("/") for each in (settings.etcd or "").split(","))
     )
     for url in urls:
-        found = _match_url(url)
-        if not (found and 0 < int(found[1]) < 2**16):
+        match = _match_url(url)
+        if not (match and 0 < int(match[1]) < 2**16):
             raise ConfigError(
-                f"--etcd: {url.rpartition('@')[2]!r} is not the URL of an etcd member.",
-                advice="Write it as https://lic1:2379,https://lic2:2379,https://lic3:2379",
+                f"--etcd: {url.rpartition('@')[2]!r} is not a valid etcd member URL.",
+                advice="Use the format https://lic1:2379,https://lic2:2379,https://lic3:2379",
             )
-    plain = list(filter(_is_plain_http, urls))
-    if plain and (settings.etcd_ca or settings.etcd_cert or settings.etcd_key):
-        raise ConfigError(f"--etcd: {plain[0]} uses no certificate.", advice="Write https://.")
+    http_urls = list(filter(_is_plain_http, urls))
+    if http_urls and (settings.etcd_ca or settings.etcd_cert or settings.etcd_key):
+        raise ConfigError(
+            f"--etcd: {http_urls[0]} cannot be used with TLS certificates.", advice="Use https://."
+        )
     return urls
 
 
 def create_etcd_client(settings: Settings, files: LoadedFiles) -> EtcdClient:
-    """Return a client for the triad's etcd, which prefers the member on this machine.
+    """Create an etcd client that prefers the member on this machine.
 
-    Nothing is sent yet. Raises ConfigError.
+    Does not connect yet. Raises ConfigError.
     """
     urls = _list_etcd_urls(settings, files)
-    plain = filter(_is_plain_http, urls)
-    if not all(is_loopback(urlsplit(url).hostname or "") for url in plain):
-        log.warning("etcd is used without TLS. Whoever reaches it can read and free the seats.")
+    http_urls = filter(_is_plain_http, urls)
+    if not all(is_loopback(urlsplit(url).hostname or "") for url in http_urls):
+        log.warning(
+            "etcd is used without TLS. Anyone who can connect to it can view and release seats."
+        )
     return EtcdClient(
         sorted(
             urls, key=lambda url: urlsplit(url).hostname != get_server_host(files.server).lower()
@@ -309,49 +299,47 @@ def create_etcd_client(settings: Settings, files: LoadedFiles) -> EtcdClient:
 
 
 def list_vendors(files: LoadedFiles) -> list[str]:
-    """Return the vendor names that occur in this server's license files.
+    """Return the vendor names in the license files.
 
-    A new triad makes its key prefix in etcd from the first name in the result, such as
-    ``/palserver/acme/``. The other names follow in alphabetical order.
+    The first determines a new triad's etcd key prefix. The rest are in alphabetical order.
     """
     first = min(line.vendor for line in (files.sources.main or files.legacy_license).features)
-    others = {line.vendor for each in files.sources.licenses for line in each.features}
+    others = {line.vendor for source in files.sources.licenses for line in source.features}
     return [first, *sorted(others - {first})]
 
 
 def find_certificate_dir(license_file: LicenseFile) -> Path:
-    """Return the folder in which to look for the certificate files for etcd.
-
-    It is the folder of a license file that has ``etcd-ca.pem`` beside it, or else the folder of the
-    first license file.
-    """
+    """Return the license directory that contains ``etcd-ca.pem``, defaulting to the first one."""
     paths = [path for _, path in license_file.parts] or [license_file.path]
-    folders = [Path(path or "").parent for path in paths]
-    return next((each for each in folders if (each / CA_FILE).exists()), folders[0])
+    directories = [Path(path or "").parent for path in paths]
+    return next((path for path in directories if (path / CA_FILE).exists()), directories[0])
 
 
 def _find_client_tls_files(
     settings: Settings, files: LoadedFiles
 ) -> tuple[Path | None, Path | None, Path | None]:
-    """Return the paths of the TLS files with which the server connects to etcd.
+    """Return the CA, certificate and key paths for connecting to etcd.
 
-    They are the certificate authority's file, the server's certificate, and its private key. They
-    come from the settings, or else are the files that ``palserver etcd-certificates`` has made, if
-    those are beside the license.
+    Explicit settings take precedence over files from ``palserver etcd-certificates`` that are next
+    to the license.
     """
     if settings.with_etcd:
         return find_member_tls_files(settings, files)
-    folder = find_certificate_dir(files.license)
-    if settings.etcd_ca or not (folder / CA_FILE).exists():
+    directory = find_certificate_dir(files.license)
+    if settings.etcd_ca or not (directory / CA_FILE).exists():
         return settings.etcd_ca, settings.etcd_cert, settings.etcd_key
-    own, _ = find_etcd_members(settings, files)
-    return folder / CA_FILE, settings.etcd_cert or folder / own.certificate_file, settings.etcd_key
+    local_member, _ = find_etcd_members(settings, files)
+    return (
+        directory / CA_FILE,
+        settings.etcd_cert or directory / local_member.certificate_file,
+        settings.etcd_key,
+    )
 
 
 def load_client_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-    """Return the TLS context for a client of etcd. Raises ConfigError.
+    """Create the TLS context for an etcd client. Raises ConfigError.
 
-    Without a ``ca`` file, it trusts the system's authorities.
+    Without ``ca``, the system trust store is used.
     """
     context = (
         load_ca_file(str(ca), ssl.create_default_context) if ca else create_system_trust_context()
@@ -360,15 +348,16 @@ def load_client_tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl
         try:
             load_certificate(context, cert, key)
         except ConfigError as error:
-            what = f"--etcd-cert: cannot use it. {error.message}"
-            raise ConfigError(what, advice=error.advice) from error
+            message = f"--etcd-cert: cannot load the certificate. {error.message}"
+            raise ConfigError(message, advice=error.advice) from error
     elif key is not None:
         raise ConfigError("--etcd-key needs a certificate.", advice="Add --etcd-cert FILE.")
     return context
 
 
 def _read_login(path: Path) -> tuple[str, str]:
-    advice = "It must have one line, NAME:PASSWORD."
+    """Read the etcd user name and password from the ``--etcd-login`` file. Raises ConfigError."""
+    advice = "The file must contain one line in the format NAME:PASSWORD."
     try:
         chunks = read_chunks(str(path), "login", SIZE_LIMIT_BYTES)
         text = "".join(decode_chunks(chunks, str(path), narrow=("UTF-8", "strict")))
@@ -377,8 +366,8 @@ def _read_login(path: Path) -> tuple[str, str]:
     lines = list(filter(str.strip, split_text(text)))
     if len(lines) > 1:
         raise ConfigError(f"--etcd-login: {path} has {len(lines)} lines.", advice=advice)
-    # `echo NAME:PASSWORD > FILE` of cmd ends the line with a blank.
+    # In cmd.exe, `echo NAME:PASSWORD > FILE` leaves a trailing space.
     name, _, password = "".join(lines).strip().partition(":")
     if not (name and password):
-        raise ConfigError(f"--etcd-login: {path} has no name or no password.", advice=advice)
+        raise ConfigError(f"--etcd-login: {path} is missing the name or password.", advice=advice)
     return name, password

@@ -1,4 +1,4 @@
-"""Each server keeps its health and its warnings in etcd, so that any console can show them."""
+"""Share each server's health and warnings through etcd, so that any console can show them."""
 
 from __future__ import annotations
 
@@ -14,46 +14,50 @@ HEALTH_PREFIX = LIVE_PREFIX + "conditions/"
 
 MAX_WARNINGS = 20
 MAX_WARNING_LENGTH = 1_000
-"""The most characters of a warning that a server stores in etcd for the other servers.
-
-The limit keeps polls small, since each server reads all these warnings at each poll of etcd.
-"""
+"""These limits keep polls small, since every server reads all warnings on every poll."""
 
 
 async def publish_local_health(store: EtcdStore, report: ServerHealth) -> None:
-    """Store this server's health and warnings (``own``) in etcd, for the other servers to show.
+    """Publish this server's health and warnings in etcd, for its peers to display.
 
-    Nothing is written if etcd already has the same values. etcd deletes them when this server
-    stops. A failed write is ignored, since the server runs this function every second.
+    Skips the write if nothing has changed. The key expires with the server's etcd lease.
     """
     session = store.session
     key = HEALTH_PREFIX + store.local.server
     warnings = [text[:MAX_WARNING_LENGTH] for text in report.warnings[:MAX_WARNINGS]]
-    if more := len(report.warnings) - len(warnings):
-        warnings.append(f"Its own console has {more} more warnings.")
+    if omitted := len(report.warnings) - len(warnings):
+        warnings.append(f"See that server's console for {omitted} more warnings.")
     value = json.dumps({"health": report.health, "warnings": warnings}).encode()
-    found = session.entries.get(key)
-    is_told = found is not None and (found.value, found.lease) == (value, session.lease_id)
-    if session.lease_id and store.view().quorum and not (is_told or session.has_duplicate_server):
+    entry = session.entries.get(key)
+    is_unchanged = entry is not None and (entry.value, entry.lease) == (value, session.lease_id)
+    if (
+        session.lease_id
+        and store.view().quorum
+        and not (is_unchanged or session.has_duplicate_server)
+    ):
         # The store warns of a failing etcd, and the next call tries again.
         with suppress(EtcdError):
             await store.etcd.transact([store.etcd.put_op(key, value, session.lease_id)])
 
 
 def read_peer_health(store: EtcdStore) -> dict[str, ServerHealth]:
-    """Return the health and warnings that each other running server has stored in etcd.
+    """Return the health and warnings that each running peer has published, by ``port@host``.
 
-    The result is indexed by ``port@host``. It is empty while this server has no quorum.
+    The result is empty without a quorum.
     """
-    heard = {}
+    health_by_name = {}
     for peer in store.cluster.peers if store.view().quorum else ():
         if entry := store.session.entries.get(HEALTH_PREFIX + peer.server):
             with suppress(ValueError, TypeError, KeyError):
-                told = json.loads(entry.value)
-                heard[peer.name] = ServerHealth(told["health"], list(map(str, told["warnings"])))
-        elif not peer.served_digests:
-            older = "It runs an older palserver, whose warnings only `palclient status` shows."
-            heard[peer.name] = ServerHealth("", [older])
+                report = json.loads(entry.value)
+                health_by_name[peer.name] = ServerHealth(
+                    report["health"], list(map(str, report["warnings"]))
+                )
+        elif not peer.served_digests:  # Only old releases leave this field empty.
+            warning = (
+                "This server runs an older palserver. Run `palclient status` to see its warnings."
+            )
+            health_by_name[peer.name] = ServerHealth("", [warning])
         else:
-            heard[peer.name] = ServerHealth("starting", [])
-    return heard
+            health_by_name[peer.name] = ServerHealth("starting", [])
+    return health_by_name

@@ -1,4 +1,4 @@
-"""`TriadNode`, a running server of a triad, and the function that connects it to etcd."""
+"""`TriadNode`, a running triad server, and the factory for its store."""
 
 from __future__ import annotations
 
@@ -39,10 +39,7 @@ from palserver.triad.replication.migration import migrate_to_triad, open_local_c
 from palserver.triad.store import EtcdStore
 
 FINAL_BACKUP_TIMEOUT_S = 1.0
-"""How long a stopping server may take to copy its usage history to etcd.
-
-The time is short, because a stopping master hands over to the next master only after the copying.
-"""
+"""The timeout for the history backup at shutdown. It is short because it delays the handover."""
 
 HEALTH_PUBLISH_INTERVAL_S = 1.0
 
@@ -50,10 +47,9 @@ log = logging.getLogger("palserver")
 
 
 def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
-    """Return the object that keeps the seat table in etcd for a server of a triad.
+    """Create the etcd-backed seat store for a triad server, without connecting yet.
 
-    If the state folder is from a former single server, that server's held seats are moved into the
-    triad's local copy. Nothing is sent to etcd yet. Raises ConfigError.
+    If the server previously ran standalone, its held seats are migrated. Raises ConfigError.
     """
     etcd = configuration.create_etcd_client(settings, files)
     migrate_to_triad(settings.state_dir)
@@ -65,9 +61,9 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
         lease_ttl_s=configuration.etcd_lease_ttl_s(files.license),
         retired_id_ttl_s=timing.with_drift_margin_s(max(ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S)),
     )
-    own_url = _find_local_etcd_url(settings, files, etcd.urls)
-    store.local_member = LocalEtcdMemberMonitor(etcd, own_url)
-    store.etcd_health.local_url = own_url
+    local_url = _find_local_etcd_url(settings, files, etcd.urls)
+    store.local_member = LocalEtcdMemberMonitor(etcd, local_url)
+    store.etcd_health.local_url = local_url
     store.etcd_health.rebuild_advice = (
         REBUILD_MANAGED_ADVICE if settings.with_etcd else REBUILD_EXTERNAL_ADVICE
     )
@@ -80,25 +76,27 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
 
 
 def _find_local_etcd_url(settings: Settings, files: LoadedFiles, urls: Sequence[str]) -> str:
-    """Return the URL of the etcd member on this machine; empty if ``urls`` has none."""
-    # Members that palserver has configured are also told apart if they share a host.
+    """Return the URL in ``urls`` of the etcd member on this machine, or an empty string."""
+    # Members configured by palserver have known URLs, so they can even share a host.
     with suppress(ConfigError):
         if (url := configuration.find_etcd_members(settings, files)[0].url()) in urls:
             return url
-    others = [get_server_host(each) for each in files.license.servers if each is not files.server]
-    return find_local_member_url(urls, get_server_host(files.server), others)
+    other_hosts = [
+        get_server_host(line) for line in files.license.servers if line is not files.server
+    ]
+    return find_local_member_url(urls, get_server_host(files.server), other_hosts)
 
 
 class TriadNode(ServerNode):
-    """A running server of a triad.
+    """A running triad server.
 
-    Beyond what a single server does, it tells the other two about its files, its clock and its
-    warnings, and copies its usage history to etcd.
+    Extends `ServerNode` to share its configuration digests, clock and warnings with its peers, and
+    to back up its usage history to etcd.
     """
 
     store: EtcdStore
 
-    store_cpu_cost_s = 0.0007  # three members of etcd, and the copies of two standbys
+    store_cpu_cost_s = 0.0007  # Covers three etcd members and two standby replicas.
 
     def __init__(
         self,
@@ -109,10 +107,13 @@ class TriadNode(ServerNode):
         *,
         port: int,
     ) -> None:
+        """Set up usage history backups, and subscribe to the store's cluster changes."""
+        # These must exist before the base constructor calls overridden methods.
         self._etcd_tls = files.etcd_tls
         self._connected_peers: set[str] = set()
         self._last_peer_clocks: dict[str, ClockOffsets] = {}
         super().__init__(settings, files, store, debug_log, port=port)
+        # Publish the history file's ID, so that reports can detect a missing history.
         self.history.user_history.create()
         store.local = replace(store.local, history=self.history.user_history.id)
         self.user_history = HistoryCollector(store.etcd, self.history.user_history, self.name)
@@ -122,16 +123,13 @@ class TriadNode(ServerNode):
         self._last_master_name = ""
         store.on_change = self.on_cluster_change
         store.clock_exchange.local_offsets = self.clock_monitor.local
+        # Let etcd outage messages include the alerts about the local etcd member.
         store.etcd_health.get_local_faults = lambda: [
-            each.text for each in self.alerts_by_source.get("member", ())
+            alert.text for alert in self.alerts_by_source.get("member", ())
         ]
 
     def configure(self, files: LoadedFiles) -> None:
-        """Begin to use these settings, license and options, and tell the other servers about them.
-
-        The server publishes its SERVER lines and hashes of its files through etcd, so that the
-        servers can warn if their files differ.
-        """
+        """Apply newly loaded files, and update what this server publishes about them in etcd."""
         self.settings = configuration.with_default_ttl(files.settings, files.license)
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:
@@ -158,69 +156,60 @@ class TriadNode(ServerNode):
             own, digests=digests, served_digests=served, history=self.history.user_history.id
         )
         store.request_poll()
-        safe_s = configuration.min_safe_ttl_s(files.license)
-        if self.config.ttl_s < safe_s:
-            text = "With a --ttl below %g, clients can lose their seats in a failover."
-            log.warning(replace_flags_with_ini_keys(text % safe_s, self.settings))
+        min_ttl_s = configuration.min_safe_ttl_s(files.license)
+        if self.config.ttl_s < min_ttl_s:
+            text = "If --ttl is below %g, clients can lose their seats during a failover."
+            log.warning(replace_flags_with_ini_keys(text % min_ttl_s, self.settings))
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
-        """Accept a client's request, and return the future of its reply.
-
-        A request that asks to be parked comes from a client that is searching for the master. Such
-        a request is also passed to `SnapshotResetDetector`, which warns the administrator when
-        clients keep searching although a master is serving.
-        """
+        """Accept a client request, and return a future for its response."""
+        # Only clients that are searching for the master send long polls.
         if call.park_s:
             self.store.on_master_search(call)
         return super().handle_call(call)
 
     def held_checkouts(self) -> Iterable[SeatRecord]:
-        """Return one seat record for each checkout that holds seats now.
-
-        The master uses its own seat table, and a standby its replica of the table in etcd.
-        """
+        """Return one seat record per active checkout. A standby uses its replica."""
         return super().held_checkouts() if self.master else self.store.held_checkouts()
 
     def seats_in_use(self, feature: str) -> int:
-        """Count the taken seats of a feature. A standby counts them in its replica."""
+        """Count the seats of a feature that are in use. A standby uses its replica."""
         return super().seats_in_use(feature) if self.master else self.store.in_use(feature)
 
     async def run(self) -> None:
         """Serve whenever this server is elected, until `stop` is called.
 
-        After `stop`, the server sends its remaining answers to clients, and copies its usage
-        history to etcd a last time. Only then does it stop polling etcd.
+        The store shuts down last, so that pending responses and a final backup of the usage history
+        can complete. If the store fails, the server stops and the error is re-raised.
         """
-        working = asyncio.create_task(self.store.run())
-        working.add_done_callback(lambda _: self.stop())
-        copying = [asyncio.create_task(each.run()) for each in self._history_backups]
+        store_task = asyncio.create_task(self.store.run())
+        store_task.add_done_callback(lambda _: self.stop())
+        backup_tasks = [asyncio.create_task(backup.run()) for backup in self._history_backups]
         try:
             await super().run()
             with suppress(TimeoutError):
                 async with asyncio.timeout(FINAL_BACKUP_TIMEOUT_S):
                     await self.history.flush()
-                    for each in self._history_backups:
-                        await each.sync()
+                    for backup in self._history_backups:
+                        await backup.sync()
         finally:
-            for task in (*copying, working):
+            for task in (*backup_tasks, store_task):
                 await cancel_and_wait(task)
-        if not working.cancelled():
-            working.result()
+        if not store_task.cancelled():
+            store_task.result()
 
     def health_by_server(self) -> dict[str, ServerHealth]:
-        """Return the health and warnings of this server and the other running ones, by name."""
+        """Return the health and warnings of this server and its running peers, by name."""
         return read_peer_health(self.store) | super().health_by_server()
 
     async def publish_health(self) -> None:
-        """Publish this server's health and warnings in etcd every second, until cancelled.
-
-        The consoles of the other two servers read them from there.
-        """
+        """Publish this server's health for its peers' consoles every second, until canceled."""
         while True:
             await publish_local_health(self.store, self.health_by_server()[self.name])
             await asyncio.sleep(HEALTH_PUBLISH_INTERVAL_S)
 
     def _record_new_term(self, term: MasterTerm) -> None:
+        """Record this server's election in the audit log, noting any servers that are missing."""
         detail = f"{self.name} has become master"
         if self._last_master_name == self.name:
             detail += " again"
@@ -228,51 +217,51 @@ class TriadNode(ServerNode):
             detail += f" in place of {self._last_master_name}"
         detail += f" (term {term.number})."
         for server in self.store.cluster.missing_servers:
-            absence = describe_missing_server(server, self.store.prober)
-            detail += f" {self.server_names.get(server, server)} {absence}"
+            reason = describe_missing_server(server, self.store.prober)
+            detail += f" {self.server_names.get(server, server)} {reason}"
         self.events.record([AuditEvent(0, "master", detail=detail)])
         self._last_master_name = self.name
 
     def poll_clock(self) -> None:
-        """Read this server's clock, and compare it with the clocks of the other two servers."""
-        clocks = self.store.clock_exchange
+        """Read the local clock, and compare it with the peers' clocks to detect skew."""
+        exchange = self.store.clock_exchange
         peers = self.store.cluster.peers
         self.clock_monitor.peers = {
-            each.name: clocks.offsets_by_server[each.server]
-            for each in peers
-            if each.server in clocks.offsets_by_server
+            peer.name: exchange.offsets_by_server[peer.server]
+            for peer in peers
+            if peer.server in exchange.offsets_by_server
         }
-        # A failover must not leave a wrong clock without its second opponent. So the clock of a
-        # server that has left still counts, until the license no longer names that server.
+        # It takes both peers to outvote a wrong local clock. So that this still works after a
+        # failover, keep a stopped peer's last reading for as long as the license lists it.
         self._last_peer_clocks = {
-            server: each
-            for server, each in (self._last_peer_clocks | clocks.offsets_by_server).items()
+            server: offsets
+            for server, offsets in (self._last_peer_clocks | exchange.offsets_by_server).items()
             if server in self.store.local.servers and server != self.store.local.server
         }
         self.clock_monitor.last_known_peers = list(self._last_peer_clocks.values())
         super().poll_clock()
-        clocks.local_offsets = self.clock_monitor.local
+        exchange.local_offsets = self.clock_monitor.local
 
     def is_in_production(self) -> bool:
-        """Whether this server is master or standby with its current SERVER lines.
+        """Whether this server is master or standby in the triad that its current license lists.
 
-        A server that holds back never shows ``standby``. It counts as one if its master already
-        serves with the same lines, since waiting would then only prevent a failover.
+        This ends the split-brain wait at startup. A waiting server never reports ``standby``, so it
+        also qualifies if the master is serving with the same server list. Waiting any longer would
+        only prevent a failover.
         """
-        roster = self.store.cluster
+        cluster = self.store.cluster
         servers = self.store.local.servers
-        # After a reread, the state describes the previous lines until the next poll of etcd.
-        if roster.local.servers != servers:
+        # After a license reload, the cluster state is stale until the next poll.
+        if cluster.local.servers != servers:
             return False
-        master = roster.other_servers.get(roster.master) if self.store.view().master else None
+        master = cluster.other_servers.get(cluster.master) if self.store.view().master else None
         return super().is_in_production() or (master is not None and master.servers == servers)
 
     def is_store_lagging(self) -> bool:
-        """Whether clients' requests must wait, to give the server time to renew its etcd lease.
+        """Whether to pause client requests because the etcd lease renewal is overdue.
 
-        The server normally renews its etcd lease after at most 25 % of the lease's length. The
-        result is True when 40 % has passed without a renewal. A flood of requests could otherwise
-        delay the renewal until this server is no longer master.
+        The lease is normally renewed within 25% of its TTL, and is overdue at 40%. Without this
+        backpressure, a flood of requests could starve the renewal and depose the master.
         """
         session = self.store.session
         return (
@@ -287,22 +276,22 @@ class TriadNode(ServerNode):
         host names. If a SERVER line has no port, that server picks a free port and reports it
         through etcd.
         """
-        roster = self.store.cluster
-        if roster.local.servers == self.store.local.servers:
+        cluster = self.store.cluster
+        if cluster.local.servers == self.store.local.servers:
             self.server_names |= {
-                each.server: each.name for each in (roster.local, *roster.peers) if each.name
+                each.server: each.name for each in (cluster.local, *cluster.peers) if each.name
             }
-            triad = tuple(self.server_names[server] for server in roster.role_order)
-            if (roster.role, triad) != (self.files.role, self.config.triad):
-                self.files = replace(self.files, role=roster.role)
-                self.config = replace(self.config, role=roster.role, triad=triad)
-        if self._last_seen_term != roster.lineage.last_write.term:
+            triad = tuple(self.server_names[server] for server in cluster.role_order)
+            if (cluster.role, triad) != (self.files.role, self.config.triad):
+                self.files = replace(self.files, role=cluster.role)
+                self.config = replace(self.config, role=cluster.role, triad=triad)
+        if self._last_seen_term != cluster.lineage.last_write.term:
             # A restored etcd, which may lack days of the history, begins with a new term too.
-            self._last_seen_term = roster.lineage.last_write.term
+            self._last_seen_term = cluster.lineage.last_write.term
             for each in self._history_backups:
                 each.on_change()
         if not self.store.is_master():
-            masters = roster.lineage.meta.masters.values()
+            masters = cluster.lineage.meta.masters.values()
             self._last_master_name = next((name for name, until_s in masters if not until_s), "")
         self._log_peer_changes()
         # Before the parked requests are served: a new master may have the wrong clock.
@@ -310,18 +299,18 @@ class TriadNode(ServerNode):
         self._on_store_change()
 
     def _log_peer_changes(self) -> None:
-        """Log which other servers this master has gained or lost contact with.
+        """Log the peers that have connected or disconnected, in FLEXnet's debug log format.
 
-        The lines are worded as in FLEXnet's debug log, such as "Lost connection to lic2".
+        Only the master tracks connections. Peer names are ``port@host``; only the host is logged.
         """
         store = self.store
-        present = {each.name for each in store.cluster.peers if store.view().quorum}
-        for name in sorted(self._connected_peers - present):
+        connected = {peer.name for peer in store.cluster.peers if store.view().quorum}
+        for name in sorted(self._connected_peers - connected):
             log.info("Lost connection to %s", name.partition("@")[2])
-        if self._connected_peers and not present:
+        if self._connected_peers and not connected:
             log.info("Lost quorum")
         if not store.is_master():
-            present = set()
-        for name in sorted(present - self._connected_peers):
+            connected = set()
+        for name in sorted(connected - self._connected_peers):
             log.info("%s %s", LOG_PEER_CONNECTED, name.partition("@")[2])
-        self._connected_peers = present
+        self._connected_peers = connected

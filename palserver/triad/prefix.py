@@ -1,9 +1,9 @@
-"""Find the key prefix under which a triad keeps its data in etcd, if ``--etcd-prefix`` is not set.
+"""Discover a triad's etcd key prefix when ``--etcd-prefix`` is not set.
 
-A new triad makes its prefix from the first vendor in its license, such as ``/palserver/acme/``. A
-later license can have another first vendor. A server that then used the new vendor's prefix would
-never meet the other two, which still use the old prefix. So each server stores the prefix in its
-state folder, and a server without a stored prefix searches etcd for its triad.
+A new triad derives its prefix from the first vendor in its license, such as ``/palserver/acme/``.
+That vendor can change with a later license, and a server that switched prefixes would never find
+its peers. Each server therefore saves the prefix in its state directory, and searches etcd for its
+triad if none is saved.
 """
 
 from __future__ import annotations
@@ -28,23 +28,22 @@ PREFIX_FILE = "prefix.json"
 FORMAT_VERSION = 1
 MAX_PREFIXES = 100
 SEARCH_INTERVAL_S = 5.0
-"""How often a server searches etcd's key prefixes again while it has met no other server."""
+"""How often a server repeats the search until it has seen a peer."""
 
 log = logging.getLogger("palserver")
 
 
 class PrefixMatchScore(NamedTuple):
-    """The signs that the data under one key prefix in etcd belongs to this server's triad.
+    """How well the data under an etcd key prefix matches this triad.
 
-    The fields are in order of importance, so the prefix with the greatest tuple is chosen.
+    The fields are in order of importance, so the greatest tuple is the best match.
 
     Attributes:
-        peers: How many other servers of this triad are running with that prefix. It is -1 if etcd
-            does not permit this server to read there.
-        has_own_table: ``has_table`` is true, and that seat table also has the same cluster id as
-            this server's local copy.
-        has_table: There is a seat table under the prefix, and it names a server of this license.
-        term: The latest term of that seat table; 0 if ``has_table`` is false.
+        peers: The number of peers running under the prefix, or -1 if access is denied.
+        has_same_cluster_id: Whether ``has_table`` is true and the cluster ID matches the local
+            copy.
+        has_table: Whether there is a seat table that lists a server from the local license.
+        term: That table's latest term, or 0 if ``has_table`` is false.
     """
 
     peers: int = 0
@@ -54,22 +53,21 @@ class PrefixMatchScore(NamedTuple):
 
 
 class KeyPrefixFinder:
-    """Finds the key prefix, such as ``/palserver/acme/``, under which a triad has its data in etcd.
+    """Discovers the triad's etcd key prefix, and persists it in ``prefix.json``.
 
-    The prefix is saved in the file ``prefix.json``. If an earlier run has saved a prefix, the
-    constructor sets it on the client ``etcd``. The coroutines raise EtcdError.
+    The coroutines raise EtcdError.
 
     Args:
-        etcd: The client for etcd. Its prefix is not set yet.
-        folder: The server's state folder, which holds ``prefix.json``.
-        vendors: The vendor names in the license. A new triad makes its prefix from the first name.
-        servers: The ids of the three servers in the license. A saved prefix is ignored if it was
-            saved for a triad with none of these servers.
+        etcd: A client whose prefix is not set yet.
+        state_dir: The directory that contains ``prefix.json``.
+        vendors: The vendor names in the license. A new triad uses the first as its prefix.
+        servers: The server IDs in the license.
     """
 
     def __init__(
         self, etcd: EtcdClient, state_dir: Path, vendors: Collection[str], servers: Collection[str]
     ) -> None:
+        """Set the key prefix of the ``etcd`` client, if a previous run saved one for this triad."""
         self._etcd = etcd
         self._path = state_dir / PREFIX_FILE
         self._vendor_prefixes = [f"{ROOT_PREFIX}{vendor}/" for vendor in vendors]
@@ -77,10 +75,10 @@ class KeyPrefixFinder:
         self._has_seen_peer = False
         self._saved: object = None
         with suppress(OSError, ValueError, LookupError, TypeError):
-            self._saved = stored = read_json(self._path)
-            # A state folder may have been copied to the machines of another triad.
-            if str(stored["prefix"]).startswith(ROOT_PREFIX) and {*stored["servers"]} & {*servers}:
-                etcd.prefix = stored["prefix"]
+            self._saved = saved = read_json(self._path)
+            # Require a server in common, in case the state directory came from another triad.
+            if str(saved["prefix"]).startswith(ROOT_PREFIX) and {*saved["servers"]} & {*servers}:
+                etcd.prefix = saved["prefix"]
 
     async def find(self, local: PublishedServerInfo, cluster_id: str) -> str:
         """Return the key prefix in etcd that this server should use now.
@@ -115,87 +113,88 @@ class KeyPrefixFinder:
             log.info("This triad has its keys in etcd below %s.", best)
         return best
 
-    async def save_if_confirmed(self, roster: ClusterState) -> None:
-        """Save the etcd key prefix in ``prefix.json``, once a second server is seen to use it."""
-        if not roster.peers or roster.has_foreign_table:
+    async def save_if_confirmed(self, cluster: ClusterState) -> None:
+        """Save the etcd key prefix for the next startup, once a peer is seen to use it too."""
+        if not cluster.peers or cluster.has_foreign_table:
             return
         self._has_seen_peer = True
-        members = {
+        state = {
             "version": FORMAT_VERSION,
             "prefix": self._etcd.prefix,
-            "servers": roster.local.servers,
+            "servers": cluster.local.servers,
         }
-        if members != self._saved:
-            self._saved = members
-            with suppress(OSError):  # the next start then looks in etcd
-                await asyncio.to_thread(write_json, self._path, members)
+        if state != self._saved:
+            self._saved = state
+            with suppress(OSError):  # The next startup falls back to searching etcd.
+                await asyncio.to_thread(write_json, self._path, state)
 
     async def _list_prefixes(self) -> list[str]:
-        """Return each triad's key prefix that is in use in etcd, such as ``/palserver/acme/``."""
-        # Only one etcd key is read under each prefix, since a triad may have many thousands.
+        """List the key prefixes of all triads in etcd, such as ``/palserver/acme/``."""
+        # A prefix can have thousands of keys, so read one key and then skip past its prefix.
         root = self._etcd.with_prefix(ROOT_PREFIX)
-        folders = list[str]()
+        prefixes = list[str]()
         request = root.key_range("") | {"limit": 1, "keys_only": True}
         try:
-            while len(folders) < MAX_PREFIXES:
+            while len(prefixes) < MAX_PREFIXES:
                 if not (keys := root.parse_entries(await root.call("kv/range", request))):
                     break
                 name = next(iter(keys)).partition("/")[0]
-                folders.append(f"{ROOT_PREFIX}{name}/")
+                prefixes.append(f"{ROOT_PREFIX}{name}/")
                 request["key"] = root.key_range(f"{name}/")["range_end"]
         except EtcdError as error:
-            if error.code != PERMISSION_DENIED:  # a user of etcd may see only its own folder
+            if error.code != PERMISSION_DENIED:  # An etcd user may be restricted to one prefix.
                 raise
-        return folders
+        return prefixes
 
     async def _score_prefix(
-        self, folder: str, own: PublishedServerInfo, cluster: str
+        self, prefix: str, local: PublishedServerInfo, cluster_id: str
     ) -> PrefixMatchScore:
-        """Return the signs that the etcd keys with the prefix ``folder`` belong to this triad.
+        """Score how likely it is that the etcd keys under ``prefix`` belong to this triad.
 
-        ``own`` describes this server, and ``cluster`` is the cluster id of its local copy.
+        ``cluster_id`` comes from the local copy of the seat table.
         """
-        etcd = self._etcd.with_prefix(folder)
+        etcd = self._etcd.with_prefix(prefix)
         try:
             entries = etcd.parse_entries(
                 await etcd.read(*map(etcd.key_range, (SERVERS_PREFIX, LAST_WRITE_KEY, META_KEY)))
             )
             lineage = parse_lineage(entries)
-            has_table = not {*lineage.meta.servers}.isdisjoint(own.servers)
-            has_own_table = has_table and lineage.meta.cluster == cluster
-            is_familiar = has_own_table or folder in self._vendor_prefixes
-            present = [
+            has_table = not {*lineage.meta.servers}.isdisjoint(local.servers)
+            has_same_cluster_id = has_table and lineage.meta.cluster == cluster_id
+            is_recognized = has_same_cluster_id or prefix in self._vendor_prefixes
+            running = [
                 PublishedServerInfo.decode(entry.value)
                 for key, entry in entries.items()
                 if key.startswith(SERVERS_PREFIX)
-                and (is_familiar or await self._was_recently_renewed(entry.lease))
+                and (is_recognized or await self._was_recently_renewed(entry.lease))
             ]
         except EtcdError as error:
             if error.code != PERMISSION_DENIED:
                 raise
             return PrefixMatchScore(peers=-1)
-        except (ValueError, TypeError, KeyError):  # the keys of another program or a later version
+        except (ValueError, TypeError, KeyError):  # Written by other software or a later release.
             return PrefixMatchScore()
-        others = {each.server: each for each in present if each.server != own.server}
-        peers = len(ClusterState(local=own, other_servers=others).peers)
-        if not is_familiar:
-            # The triad of another vendor may have run on these machines, and without ports on its
-            # SERVER lines it may still. Only servers that run on this triad's ports prove more.
-            has_ports = not all(each.startswith("0@") for each in own.servers)
+        others = {info.server: info for info in running if info.server != local.server}
+        peers = len(ClusterState(local=local, other_servers=others).peers)
+        if not is_recognized:
+            # Another vendor's triad may have run on these machines, and may still if the license
+            # specifies no ports. The only evidence is a live server on this triad's own ports.
+            has_ports = not all(server_id.startswith("0@") for server_id in local.servers)
             return PrefixMatchScore(peers=peers * has_ports)
         return PrefixMatchScore(
-            peers, has_own_table, has_table, lineage.last_write.term * has_table
+            peers, has_same_cluster_id, has_table, lineage.last_write.term * has_table
         )
 
     async def _was_recently_renewed(self, lease: int) -> bool:
-        """Return whether the server with this etcd lease has renewed it in the last 5 s.
+        """Whether an etcd lease was renewed in the last 5 s, which shows that its owner is alive.
 
-        A killed server still appears in etcd until its etcd lease ends, which can take minutes.
-        This check tells it from a running server.
+        A killed server stays registered until its lease expires, which can take minutes. If it
+        belonged to another triad on the same machines and ports, it would look like a peer, and
+        this server would adopt the wrong key prefix and seat table.
         """
-        # Suppose that another vendor's triad was just killed on the same machines and ports. Its
-        # servers have the same ids as this triad's. If they counted as running, this server would
-        # choose their key prefix, and take over the wrong seat table.
-        answer = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
-        left_s = int(answer.get("TTL", 0))
-        return left_s >= 0 and int(answer.get("grantedTTL", 0)) - left_s < SEARCH_INTERVAL_S
+        response = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
+        remaining_s = int(response.get("TTL", 0))
+        return (
+            remaining_s >= 0
+            and int(response.get("grantedTTL", 0)) - remaining_s < SEARCH_INTERVAL_S
+        )

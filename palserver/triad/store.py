@@ -1,8 +1,8 @@
-"""The `Store` of a server in a triad, which keeps the seats in etcd.
+"""The etcd-backed seat store, which runs a triad server's HA loop.
 
-The server polls etcd about every 0.75 s: it renews its etcd lease, reads which servers run and who
-is master, and lets the `MasterElector` act on that. Background loops follow the seat table, notice
-servers that come and go, check etcd's health, and ask absent servers for their status.
+About every 0.75 s, the server renews its etcd lease, reads the cluster state, and lets
+`MasterElector` act on it. Background tasks replicate the seat table, watch for membership changes,
+check etcd's health, and probe missing servers.
 """
 
 from __future__ import annotations
@@ -50,39 +50,31 @@ from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica
 
 MAX_POLL_INTERVAL_S = 0.75
-"""The longest time between two polls of etcd.
+"""Under a second, so that a standby sees the final second of a crashed master's etcd lease.
 
-It is below a second, so that when the master has crashed, a standby polls at least once during the
-last second of the master's etcd lease. Having seen that, it may take over sooner.
+That observation lets it take over sooner.
 """
 
 MISSING_PROBE_INTERVAL_S = 3.0
-"""The pause before absent servers are asked for their status again."""
-
-STANDALONE_PROBE_INTERVAL_S = 1.0
-"""The pause between status requests while a machine of the triad runs as a single server."""
+STANDALONE_PROBE_INTERVAL_S = 1.0  # Applies while one of the servers is running standalone.
 
 QUORUM_LOSS_GRACE_S = 2.0
-"""After this long without a quorum, a server asks the others for their status before an election.
+"""After this long without a quorum, a server must probe its peers before an election.
 
-A shorter gap can be part of a failover, which must not wait for the lost master's answer.
+A shorter loss can be part of a failover, which must not wait for a probe of the failed master.
 """
 
 
 class EtcdStore:
-    """A `Store` that keeps the seats in etcd, and lets this server serve while it is elected.
+    """Stores seats in etcd, and lets this server serve while it is elected.
 
-    It talks to etcd only while the coroutine `run` is running.
+    It communicates with etcd only while `run` is running.
 
     Attributes:
-        own: What this server tells the others about itself. `TriadNode` updates it at each reread.
-        prefix: The object that finds the triad's key prefix in etcd; None if ``--etcd-prefix``
-            gives the prefix.
-        on_read: Called after each successful read of etcd.
-        names: The ``port@host`` for each server id. It keeps servers that a reread has removed from
-            the license.
-        health: What is known about faults of etcd.
-        vote: The object that checks whether this machine's etcd member counts for etcd's quorum.
+        local: What this server publishes about itself. `TriadNode` updates it on each reread.
+        prefix_finder: None if ``--etcd-prefix`` is set.
+        on_read: Called after each successful read of the cluster state.
+        server_names: ``port@host`` by server ID, including servers that a reread has removed.
     """
 
     def __init__(
@@ -119,7 +111,7 @@ class EtcdStore:
         self._probe_loop = RepeatingTask(self._probe_missing_servers)
         self._local_member_loop = RepeatingTask(self._check_local_member)
         self._watched_url = etcd.url
-        # The replica's last write, and since when the replica has been stuck there behind etcd.
+        # Used to detect a stalled watch.
         self._last_replicated_write = WriteId()
         self._last_progress_at = NEVER
         self._session_params = local.server, lease_ttl_s
@@ -133,51 +125,53 @@ class EtcdStore:
             request_poll=self.request_poll,
             cluster=ClusterState(local=local),
         )
-        # The cluster id until there is a table. It is random, because clients would believe two new
-        # servers that name the same cluster.
+        # Reported until a seat table exists. It is random because clients trust any cluster ID that
+        # two servers agree on.
         self._placeholder_cluster_id = secrets.token_hex(16)
         self._view = self._build_view()
 
-    # --- for the server ---------------------------------------------------------------------------
+    # --- Public interface ---
 
     @property
     def cluster(self) -> ClusterState:
-        """Which servers were running, and in which role, when etcd was last read."""
+        """The cluster state as of the last read from etcd."""
         return self._elector.cluster
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """Wait until this server is elected master, and return the new term with its seat table.
 
-        An earlier term of this server ends first. ``features`` has the number of licensed seats of
-        each feature.
+        If it is already master, it steps down first. ``features`` maps each feature to its licensed
+        seat count.
         """
-        wanted = self._elector.next_term()
+        term_future = self._elector.next_term()
         self.request_poll()
-        term = await wanted
-        # The poll that has won may not have updated the view yet. With the term and cluster id
-        # from before the election in its first answers, clients would lose their seats.
+        term = await term_future
+        # Refresh the cached view now. If the first responses carried the term and cluster ID from
+        # before the election, clients would lose their seats.
         self._view = self._build_view()
         term.table.set_features(features)
         return term
 
     async def write(self, records: Sequence[Record]) -> None:
-        """Store the master's changes to the seat table in etcd.
+        """Commit the master's seat table changes to etcd.
 
-        Raises StoreError if etcd does not confirm them. This server then stops being master.
+        Steps down and raises StoreError if etcd does not confirm the write.
         """
-        advice = "Clients ask again. If this lasts, `palclient doctor` names the cause."
+        advice = "Clients will retry. If the problem persists, run `palclient doctor`."
         if self._elector.fence is None:
-            raise StoreError("The term has ended before a write.", advice=advice)
+            raise StoreError(
+                "Cannot write because this server is no longer the master.", advice=advice
+            )
         try:
             await self._replica.write(records, self._elector.fence)
         except EtcdError as error:
-            # The write may have happened or not, so the master no longer knows the table.
+            # The write may or may not have committed, so the master's table is unreliable.
             self._elector.step_down()
             self.etcd_health.is_full |= error.is_out_of_space
-            raise StoreError(f"etcd has not confirmed a write: {error}.", advice=advice) from error
+            raise StoreError(f"etcd did not confirm a write: {error}.", advice=advice) from error
 
     def is_master(self) -> bool:
-        """Whether this server is still master in the term that `lead` has last returned."""
+        """Whether the term that `become_master` last returned is still active."""
         return self._elector.is_master
 
     def held_checkouts(self) -> Iterable[SeatRecord]:
@@ -185,15 +179,14 @@ class EtcdStore:
         return self._replica.cache.table.held_checkouts() if self._replica.cache else ()
 
     def in_use(self, feature: str) -> int:
-        """Count the seats of a feature that this server has seen taken in etcd."""
+        """Count the seats of a feature that are in use, according to the local replica."""
         return self._replica.cache.table.seats_in_use(feature) if self._replica.cache else 0
 
     def on_master_search(self, call: ClientCall) -> None:
-        """Pass a request from a client that searches for the master to `SnapshotRollbackDetector`.
+        """Check a request from a client that is searching for the master for signs of a rollback.
 
-        If all three machines were rolled back to snapshots of their disks, the master has an older
-        term than running clients have seen. Those clients ignore it and keep searching. The
-        detector notices that from their requests, and the status then shows a warning.
+        If all servers were reverted to snapshots, clients reject the master's term as stale, and
+        keep searching even though there is a master.
         """
         if self.view().master:
             self._rollback_detector.inspect_request(
@@ -201,10 +194,10 @@ class EtcdStore:
             )
 
     def view(self) -> ClusterView:
-        """Return what the status says of the triad: the master, the quorum and the warnings.
+        """Return the triad's status (master, quorum and alerts) as of the last successful poll.
 
-        The result comes from the last successful poll of etcd. If that poll is so long ago that
-        this server's etcd lease may have ended, the result says that there is no quorum.
+        If this server's etcd lease may have expired since then, the cached status is stale, and is
+        rebuilt to report no quorum.
         """
         if self._view.quorum and clock.elapsed_s() >= self._elector.lease_valid_until:
             self.etcd_health.last_error = (
@@ -214,7 +207,7 @@ class EtcdStore:
         return self._view
 
     async def close(self) -> None:
-        """Stop serving, tell the other servers that this one leaves, and close the connections."""
+        """Step down, deregister from etcd, and close all connections."""
         self._elector.close()
         with suppress(EtcdError):
             await self.session.revoke_lease()
@@ -229,55 +222,52 @@ class EtcdStore:
         self._poll_requested.set()
 
     async def run(self) -> None:
-        """Poll etcd and take part in elections, until cancelled.
+        """Poll etcd and take part in elections, until canceled.
 
-        Raises ConfigError if etcd has keys that this release cannot read.
+        Raises ConfigError if etcd contains data that this release cannot parse.
         """
         while True:
             self._poll_requested.clear()
-            began = clock.elapsed_s()
+            started_at = clock.elapsed_s()
             try:
                 await self._poll()
                 self.etcd_health.last_error = ""
-                pause_s = self._next_poll_at(began) - clock.elapsed_s()
+                delay_s = self._next_poll_at(started_at) - clock.elapsed_s()
             except EtcdError as error:
                 self.etcd_health.last_error = str(error)
-                pause_s = self._poll_interval_s / 2
+                delay_s = self._poll_interval_s / 2
                 self.etcd_health.is_full |= error.is_out_of_space
             except (ValueError, TypeError, KeyError) as error:
                 raise ConfigError(
                     f"Cannot read the keys in etcd: {error!r}.",
-                    advice="Install the palserver that wrote them, or use another --etcd-prefix.",
+                    advice="Install the palserver release that wrote these keys, or use a different"
+                    " --etcd-prefix.",
                 ) from error
             self._publish_view()
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
+                async with asyncio.timeout(delay_s):
                     await self._poll_requested.wait()
 
-    # --- one poll of etcd -------------------------------------------------------------------------
+    # --- Polling ---
 
     @property
     def _poll_interval_s(self) -> float:
         return min(MAX_POLL_INTERVAL_S, self.lease_ttl_s / 4)
 
-    def _next_poll_at(self, last_began: float) -> float:
-        """Return when to poll etcd again, after a poll that began at ``last_began``.
-
-        Normally that is when this server's etcd lease is due for renewal. After the master key has
-        vanished, this server must wait until the old master has surely stopped. If that wait ends
-        before the renewal is due, the result is the end of the wait.
-        """
-        vacant_at = self.session.safe_takeover_at(self.cluster.lineage.last_write.token)
+    def _next_poll_at(self, last_started_at: float) -> float:
+        """Return when the next lease renewal is due, or when a takeover becomes safe if sooner."""
+        takeover_at = self.session.safe_takeover_at(self.cluster.lineage.last_write.token)
         renew_at = self.session.renewed_at + self._poll_interval_s
-        return min(renew_at, vacant_at) if vacant_at > last_began else renew_at
+        return min(renew_at, takeover_at) if takeover_at > last_started_at else renew_at
 
     async def _poll(self) -> None:
+        """Run the HA loop once: renew the etcd lease, read the cluster state, and act on it."""
         session = self.session
         self._health_loop.ensure_running()
         if self.prefix_finder:
             await self._update_key_prefix(self.prefix_finder)
-        # A reread has changed the SERVER line or the length of the lease, so the server joins anew.
-        # It stops serving first, because `leave` lets the next master begin at once.
+        # A new server ID or TTL requires a new lease. Step down first, because revoking the old
+        # lease lets another server take over immediately.
         if self._session_params != (self.local.server, self.lease_ttl_s):
             self._elector.step_down()
             self._session_params = self.local.server, self.lease_ttl_s
@@ -296,55 +286,56 @@ class EtcdStore:
         if not self.etcd_health.is_full:
             await self.clock_exchange.publish_if_due(self.local.server)
 
-    async def _update_key_prefix(self, prefix: KeyPrefixFinder) -> None:
-        """Switch to another key prefix in etcd, if the triad's other servers turn out to use it."""
-        await prefix.save_if_confirmed(self.cluster)
-        found = await prefix.find(self.local, self._replica.lineage.meta.cluster)
-        # `leave` requires that this server does not serve. It has no term here, because the prefix
-        # changes only until a server has met a peer, and a term needs one.
-        if found != self.etcd.prefix:
+    async def _update_key_prefix(self, finder: KeyPrefixFinder) -> None:
+        """Switch to a different etcd key prefix if the peers turn out to be using it."""
+        await finder.save_if_confirmed(self.cluster)
+        prefix = await finder.find(self.local, self._replica.lineage.meta.cluster)
+        # There is no need to step down first: the prefix changes only before any peer has been
+        # seen, and a server cannot become master without a peer.
+        if prefix != self.etcd.prefix:
             await self.session.revoke_lease()
             await self._cluster_watch.stop()
             await self._table_watch.stop()
-            self.etcd.prefix = found
+            self.etcd.prefix = prefix
 
     async def _refresh_cluster_state(self) -> None:
-        """Read from etcd which servers run and who is master; stop serving if no longer master."""
-        # The replica's last write is taken before the read. Its watch may bring a newer one while
-        # the answer is on its way, and etcd would then seem to have lost that write.
-        known = self._replica.lineage.last_write
-        asked_at = clock.elapsed_s()
-        roster = await self.session.read_cluster_state(self.local)
-        self.etcd_health.record_latency(clock.elapsed_s() - asked_at)
-        self.clock_exchange.update_offsets(asked_at)
+        """Read the cluster state from etcd, and pass it to the monitors and the elector."""
+        # Capture this first. The replica may advance while the response is in flight, which would
+        # look as if etcd had lost a write.
+        local_write = self._replica.lineage.last_write
+        started_at = clock.elapsed_s()
+        cluster = await self.session.read_cluster_state(self.local)
+        self.etcd_health.record_latency(clock.elapsed_s() - started_at)
+        self.clock_exchange.update_offsets(started_at)
         # If etcd lacks that write, it has lost grants. `brings` tells the other servers so, and
         # nobody serves until a local copy has been written back to etcd.
-        brings = [] if roster.lineage.contains(known) else [known.term, known.writes]
+        brings = (
+            [] if cluster.lineage.contains(local_write) else [local_write.term, local_write.writes]
+        )
         is_ready = self._replica.cache is not None and not brings
         # Before the first election, all servers must hear of an absent one that has granted seats.
-        awaits = [] if roster.lineage.last_write.token else sorted(self.prober.previous_masters)
-        own = replace(
-            roster.local,
+        awaits = [] if cluster.lineage.last_write.token else sorted(self.prober.previous_masters)
+        local = replace(
+            cluster.local,
             is_ready=is_ready,
             has_vote=self.local_member.is_voting,
             brings=brings,
             awaits=awaits,
         )
         self._lag_monitor.update(
-            self._replica.lineage, roster.lineage.last_write, self.etcd.timeout_s
+            self._replica.lineage, cluster.lineage.last_write, self.etcd.timeout_s
         )
-        self._elector.update_cluster_state(replace(roster, local=own))
+        self._elector.update_cluster_state(replace(cluster, local=local))
         self._publish_view()
         self.on_read()
 
-    # --- background loops -------------------------------------------------------------------------
+    # --- Background tasks ---
 
     async def _reprobe_after_quorum_loss(self) -> None:
-        """Ask the other two servers for their status anew, if this server has regained a quorum.
+        """After regaining a quorum, require a new probe of the peers before the next election.
 
-        While the triad had no quorum, one of them may have begun to grant the same seats as a
-        single server. So this server does not run for master until they have been asked. A loss of
-        the quorum for under 2 s is ignored.
+        A peer may have started serving standalone during the outage, so electing a master could
+        cause split-brain. Brief outages are ignored.
         """
         if self.cluster.peers:
             if clock.elapsed_s() > self._quorum_until + QUORUM_LOSS_GRACE_S:
@@ -374,16 +365,12 @@ class EtcdStore:
         self._probe_loop.ensure_running()
         if self.local_member.url:
             self._local_member_loop.ensure_running()
-        # The table of another triad is not followed: its copy would later be taken for this triad's
-        # own.
+        # Never replicate another triad's table, which would later be mistaken for this triad's.
         if self._elector.is_standby and not self.cluster.has_foreign_table:
             self._table_watch.ensure_running()
 
     async def _watch_cluster(self) -> None:
-        """Make the server poll etcd at once when a server comes or goes, or the master changes.
-
-        A change of any other etcd key with the prefix ``live/`` has the same effect.
-        """
+        """Trigger a poll whenever a ``live/`` key changes, such as the master key."""
         async with aclosing(self.etcd.watch(LIVE_PREFIX, self.session.revision)) as changes:
             async for _ in changes:
                 self.request_poll()
@@ -424,16 +411,11 @@ class EtcdStore:
         )
 
     def _on_replica_progress(self) -> None:
-        """Decide, after the replica has been updated, whether to poll etcd at once.
-
-        The poll is brought forward in two cases. If no other server is master, this server may now
-        have the current seat table that it needs to be elected. If this server has just loaded the
-        seat table, the poll tells the other servers that it is ready.
-        """
+        """Poll early if catching up may let this server run for master or report itself ready."""
         if self.cluster.master in {"", self.local.server} or not self.cluster.local.is_ready:
             self.request_poll()
 
-    # --- what it reports --------------------------------------------------------------------------
+    # --- Status ---
 
     def _publish_view(self) -> None:
         self._view = self._build_view()
@@ -483,11 +465,10 @@ class EtcdStore:
 
     @property
     def _is_ready_standby(self) -> bool:
-        """Whether the status may show this server as ``standby``, and not as ``starting``.
+        """Whether this server may report ``standby`` rather than ``starting``.
 
-        One master and two standbys tell the administrator that any one machine may be stopped. So
-        the etcd members on this machine and on the master's machine must both work. A primary or
-        secondary must also be able to take over as master.
+        One master and two standbys signal that any one machine can be stopped. That requires
+        working etcd members here and on the master, and a non-tertiary standby that can take over.
         """
         if not self.local_member.is_voting or self.cluster.is_master_member_down:
             return False
@@ -497,42 +478,47 @@ class EtcdStore:
     def _can_take_over(self) -> bool:
         """Whether this server could be elected if the master stopped now.
 
-        An election must be written to etcd, so the result is False while etcd is out of space.
+        An election is a write, so it is impossible while etcd is out of space.
         """
-        roster = self.cluster
-        has_table = roster.local.is_ready and not self._lag_monitor.is_lagging
-        return has_table and not roster.needs_master_for_quorum and not self.etcd_health.is_full
+        cluster = self.cluster
+        is_caught_up = cluster.local.is_ready and not self._lag_monitor.is_lagging
+        return is_caught_up and not cluster.needs_master_for_quorum and not self.etcd_health.is_full
 
     def _readiness_warnings(self) -> Iterator[str]:
-        """Yield a warning for each reason why the triad could not do without its master now.
+        """Yield a warning for each local problem that would prevent a failover.
 
-        Only this server's own faults are covered: its etcd member does not work, its replica lags
-        behind etcd, or its license does not fit the other standby's license.
+        Yields nothing while etcd is failing, which is reported separately.
         """
         if self.etcd_health.last_error:
             return
         if self.local_member.should_warn:
             yield MEMBER_NOT_VOTING_WARNING
-        roster = self.cluster
-        if roster.role is not Role.TERTIARY and roster.peers and not roster.has_foreign_table:
-            if self._lag_monitor.is_lagging and roster.local.is_ready:
+        cluster = self.cluster
+        if cluster.role is not Role.TERTIARY and cluster.peers and not cluster.has_foreign_table:
+            if self._lag_monitor.is_lagging and cluster.local.is_ready:
                 yield REPLICA_LAG_WARNING
-            if roster.needs_master_for_quorum:
+            if cluster.needs_master_for_quorum:
                 yield LICENSE_MISMATCH_WARNING
 
     def _collect_alerts(self, lineage: SeatTableLineage) -> tuple[Alert, ...]:
-        roster = self.cluster
+        """Gather the warnings from all monitors for the status report, tagged by subsystem."""
+        cluster = self.cluster
         wall_s = clock.wall_s()
-        etcd = [*self.etcd_health.warnings(), *data_loss_alerts(roster, lineage.meta, wall_s)]
-        triad = list(roster.mismatch_warnings())
-        triad += membership_alerts(roster, self.server_names, self.prober, wall_s)
-        triad += self._readiness_warnings()
-        triad += self._rollback_detector.warnings()
+        etcd_warnings = [
+            *self.etcd_health.warnings(),
+            *data_loss_alerts(cluster, lineage.meta, wall_s),
+        ]
+        triad_warnings = list(cluster.mismatch_warnings())
+        triad_warnings += membership_alerts(cluster, self.server_names, self.prober, wall_s)
+        triad_warnings += self._readiness_warnings()
+        triad_warnings += self._rollback_detector.warnings()
         if self.session.has_duplicate_server:
-            triad.append("Another process runs with the same SERVER line. Stop one of them.")
+            triad_warnings.append(
+                "Two processes are running with the same SERVER line. Stop one of them."
+            )
         texts = {
-            "etcd": etcd,
-            "triad": triad,
+            "etcd": etcd_warnings,
+            "triad": triad_warnings,
             "store": filter(None, [self._local_copy.write_error]),
         }
         return tuple(Alert(kind=kind, text=text) for kind in texts for text in texts[kind])

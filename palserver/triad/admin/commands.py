@@ -1,4 +1,4 @@
-"""Execute an administrator's commands in a triad, where any server accepts them for all three."""
+"""Run admin commands in a triad, where any server accepts them on behalf of all three."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ log = logging.getLogger("palserver")
 
 
 class TriadCommandHandler(AdminCommandHandler):
-    """An `AdminCommandHandler` that passes commands on to the master, or to both other servers."""
+    """An `AdminCommandHandler` that forwards commands to the master or to both peers."""
 
     _node: TriadNode
 
@@ -51,48 +51,48 @@ class TriadCommandHandler(AdminCommandHandler):
         servers: ServerHistory,
         member: EtcdSupervisor | None,
     ) -> None:
+        """Set up the relay that exchanges admin commands with the peers through etcd."""
         super().__init__(node, lock, servers, read_triad_files)
         self._managed_etcd = member
-        self._active_rereads = 0
+        self._active_rereads = 0  # etcd restarts are postponed while this is nonzero.
         self._relay = AdminCommandRelay(node.store, self._execute_for_peer)
         node.store.on_read = self._relay.dispatch_requests
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Run an administrator's command, and return its result.
+        """Run an admin command on the servers that it applies to, and return its result.
 
-        ``remove`` goes to the master. ``reread`` and ``password`` run on all three servers, and
-        ``history`` and ``events`` collect the records of all three. Other commands run only here.
+        ``remove`` runs on the master. ``reread`` and ``password`` run on all three servers, and
+        ``history`` and ``events`` merge the records of all three. Other commands run locally.
         """
         master = self._node.store.cluster.master
         if command == "remove" and self._node.state() in {"standby", "starting"}:
-            outcomes = await self._relay.send_command([master], command, arguments)
-            if not outcomes:
-                advice = "`palclient status` shows whether the seat is free. If not, repeat this."
-                raise PalError("The master has not answered.", advice=advice)
-            return unwrap_response(outcomes[master])
-        # An earlier release would take a preview for a reread.
+            responses = await self._relay.send_command([master], command, arguments)
+            if not responses:
+                advice = "Run `palclient status` to check whether the seat is free. If not, retry."
+                raise PalError("The master did not respond.", advice=advice)
+            return unwrap_response(responses[master])
+        # Never forward a preview, because an older release would actually apply it.
         if command == "reread" and not arguments.get("preview"):
             return await self._reread_all(arguments)
-        own: dict[str, Any] = dict(await super().execute(command, arguments))
+        local_result: dict[str, Any] = dict(await super().execute(command, arguments))
         if command == "history":
-            return await self._merge_peer_histories(own, arguments)
+            return await self._merge_peer_histories(local_result, arguments)
         if command == "events":
-            return await self._merge_peer_events(own, arguments)
+            return await self._merge_peer_events(local_result, arguments)
         if command == "password":
-            outcomes = await self._run_on_peers(command, arguments)
-            late = "{} gets the change later, from a server that has it. {}"
-            return {"missing": [late.format(*each) for each in _iter_failures(outcomes)]}
-        return own
+            responses = await self._run_on_peers(command, arguments)
+            warning = "{} will receive the new password later from another server. {}"
+            return {"missing": [warning.format(*failure) for failure in _iter_failures(responses)]}
+        return local_result
 
     async def sync_peers(self) -> None:
-        """Send the console's password to each other server that starts, until cancelled."""
+        """Send the console password to each peer that starts, until canceled."""
         await sync_password_to_peers(self._node, self._relay)
 
     async def sync_server_keys(self) -> None:
-        """Restart this machine's etcd member whenever a reread changes the servers' public keys.
+        """Restart the managed etcd whenever the license's server keys change, until canceled.
 
-        etcd's certificates are derived from those public keys, and etcd reads the certificates that
-        it trusts only at its start. This runs until it is cancelled.
+        etcd's trusted certificates are derived from those keys, and it loads them only at startup.
         """
         if self._managed_etcd and self._node.files.etcd_keys:
             await restart_etcd_on_key_change(
@@ -104,7 +104,8 @@ class TriadCommandHandler(AdminCommandHandler):
     async def _compare_server_keys(self, files: LoadedFiles) -> ConfigComparison:
         return await compare_server_keys(self._node, files)
 
-    def _add_election_blocker(self, judged: ChangeImpact, files: LoadedFiles) -> ChangeImpact:
+    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:
+        """Extend a configuration check's result if a peer would still block the master election."""
         store = self._node.store
         cause = explain_blocked_election(store.cluster, store.server_names, store.prober)
         awaited = {
@@ -112,20 +113,24 @@ class TriadCommandHandler(AdminCommandHandler):
         }
         # A license that no longer names the awaited server ends the wait.
         if not (cause and files.license.is_triad and awaited & {*build_server_info(files).servers}):
-            return judged
-        # A new triad waits for the old single server in the usual course of growing, so the files
-        # must not fail the check for that.
+            return impact
+        # Waiting for the original server is a normal step in migrating to a triad, so only warn.
         if store.cluster.required_for_bootstrap:
-            return judged._replace(warnings=[*judged.warnings, cause])
-        return judged._replace(blocked_reason=judged.blocked_reason or cause)
+            return impact._replace(warnings=[*impact.warnings, cause])
+        return impact._replace(blocked_reason=impact.blocked_reason or cause)
 
     async def _merge_peer_events(
-        self, own: dict[str, Any], arguments: Mapping[str, Any]
+        self, local_result: dict[str, Any], arguments: Mapping[str, Any]
     ) -> Mapping[str, object]:
-        outcomes = await self._run_on_peers("events", arguments)
-        results = [own, *(each["result"] for each in outcomes.values() if "result" in each)]
+        """Merge the audit events of all three servers, with warnings about any gaps."""
+        responses = await self._run_on_peers("events", arguments)
+        results = [
+            local_result,
+            *(each["result"] for each in responses.values() if "result" in each),
+        ]
         missing = [
-            f"The events of {name} are missing. {why}" for name, why in _iter_failures(outcomes)
+            f"The events from {name} are missing. {reason}"
+            for name, reason in _iter_failures(responses)
         ]
         missing += [text for each in results for text in each["missing"]]
         events = merge_events([e for each in results for e in each["events"]], arguments["limit"])
@@ -134,35 +139,34 @@ class TriadCommandHandler(AdminCommandHandler):
         since_us = events[-1]["at_us"] if is_full else arguments.get("since_us", 0)
         own_first_us = await asyncio.to_thread(read_oldest_event_us, self._node.settings.state_dir)
         first_us = {self._node.name: own_first_us}
-        for name, outcome in outcomes.items():
+        for name, response in responses.items():
             # A server without a result is named above already.
             first_us[name] = (
-                outcome["result"].get("first_us", MAX_TIMESTAMP_US) if "result" in outcome else 0
+                response["result"].get("first_us", MAX_TIMESTAMP_US) if "result" in response else 0
             )
         return {
             "events": events,
             "missing": [*missing, *self._lost_event_warnings(since_us, first_us)],
         }
 
-    def _lost_event_warnings(self, since_us: int, first_us: Mapping[str, int]) -> Iterator[str]:
-        """Yield a warning for each former master whose events ``palserver events`` cannot show.
+    def _lost_event_warnings(
+        self, since_us: int, oldest_event_us: Mapping[str, int]
+    ) -> Iterator[str]:
+        """Yield a warning for each previous master whose audit log was lost with its machine.
 
-        When a machine is replaced, the events in its state folder are lost. etcd records the id of
-        each master's usage history file, which is in the same folder. A master counts as replaced
-        if no running server has the file with that id.
+        A machine is considered replaced if no running server has its usage history file, which is
+        stored next to the audit log.
 
         Args:
-            since_us: The start of the requested period, in microseconds since 1970. A master that
-                stopped before then gets no warning.
-            first_us: The time of each server's oldest event, by server name. A server that still
-                has events from its time as master gets no warning.
+            since_us: The start of the requested period, in Unix microseconds.
+            oldest_event_us: The time of each server's oldest remaining event, by name.
         """
-        roster = self._node.store.cluster
+        cluster = self._node.store.cluster
         lost = dict[str, float]()
-        present = {each.history for each in (roster.local, *roster.peers)}
-        for history, (name, ended_s) in roster.lineage.meta.masters.items():
+        present = {each.history for each in (cluster.local, *cluster.peers)}
+        for history, (name, ended_s) in cluster.lineage.meta.masters.items():
             until_s = ended_s or clock.wall_s()
-            if history not in present and since_us < until_s * 1e6 < first_us.get(
+            if history not in present and since_us < until_s * 1e6 < oldest_event_us.get(
                 name, MAX_TIMESTAMP_US
             ):
                 lost[name] = max(until_s, lost.get(name, 0.0))
@@ -173,124 +177,133 @@ class TriadCommandHandler(AdminCommandHandler):
             )
 
     async def _merge_peer_histories(
-        self, own: dict[str, Any], arguments: Mapping[str, Any]
+        self, local_result: dict[str, Any], arguments: Mapping[str, Any]
     ) -> Mapping[str, object]:
-        """Add the usage history of the other two servers to this server's result ``own``.
+        """Add the peers' usage history to the local result, so that a report covers the triad.
 
-        The administrator's ``palserver report`` must cover all three servers. A server that answers
-        sends its history. For any other server, the copy of its history in etcd is used.
+        If a peer does not respond, its backup in etcd is used instead.
         """
         node = self._node
-        answers = {node.name: await node.user_history.describe()}
-        silent = {}
-        for name, outcome in (await self._run_on_peers("history", arguments)).items():
-            if result := outcome.get("result"):
-                answers[name] = result
-                own["missing"] += result["missing"]
+        results = {node.name: await node.user_history.describe()}
+        failures = {}
+        for name, response in (await self._run_on_peers("history", arguments)).items():
+            if result := response.get("result"):
+                results[name] = result
+                local_result["missing"] += result["missing"]
             else:
-                silent[name] = outcome.get("error", "It does not answer.")
+                failures[name] = response.get("error", "It did not respond.")
         now_s = clock.wall_s()
-        oldest = (local_day(now_s) - RETENTION).isoformat()
-        period = arguments.get("since", ""), arguments.get("until", ""), oldest
-        own["rows"], copied = await node.user_history.collect_peer_rows(answers, *period)
+        retention_start = (local_day(now_s) - RETENTION).isoformat()
+        period = arguments.get("since", ""), arguments.get("until", ""), retention_start
+        local_result["rows"], backups = await node.user_history.collect_peer_rows(results, *period)
         if arguments.get("hosts"):
-            hosts = {name: each["hosts"] for name, each in answers.items() if "hosts" in each}
+            hosts = {name: result["hosts"] for name, result in results.items() if "hosts" in result}
             hosts[node.name] = await node.host_history.describe()
-            own["host_rows"], _ = await node.host_history.collect_peer_rows(hosts, *period)
-        found = {each["id"] for each in answers.values()}
-        since = max(period[0], oldest)
-        last_days = {
+            local_result["host_rows"], _ = await node.host_history.collect_peer_rows(hosts, *period)
+        live_ids = {result["id"] for result in results.values()}
+        since = max(period[0], retention_start)
+        # The last day as master of each server whose history is neither live nor backed up.
+        missing_until = {
             name: local_day(until_s or now_s).isoformat()
-            for history, (name, until_s) in node.store.cluster.lineage.meta.masters.items()
-            if history not in found and history not in copied
+            for history_id, (name, until_s) in node.store.cluster.lineage.meta.masters.items()
+            if history_id not in live_ids and history_id not in backups
         }
-        for name, why in silent.items():
-            if name in last_days or name not in copied.values():
-                own["missing"].append(f"The history of {name} is missing. {why}")
-        for name, last_day in last_days.items():
-            if name not in silent and last_day >= since:
-                own["missing"].append(
-                    f"The history of {name} is missing up to {last_day}: that machine or its"
-                    " history was replaced. If its state folder survives, --state-dir reads it."
+        for name, reason in failures.items():
+            if name in missing_until or name not in backups.values():
+                local_result["missing"].append(f"The history of {name} is missing. {reason}")
+        for name, last_day in missing_until.items():
+            if name not in failures and last_day >= since:
+                local_result["missing"].append(
+                    f"The history of {name} is missing up to {last_day} because the machine or its"
+                    " history file was replaced. If you still have its state directory, read it"
+                    " with --state-dir."
                 )
-        return own
+        return local_result
 
     async def _reread_all(self, arguments: Mapping[str, Any]) -> Mapping[str, object]:
-        """Run a reread on all three servers, and return this server's result.
+        """Reread on all three servers, and return the local result with up-to-date warnings.
 
-        The warnings in the result are updated after the other two servers have reread. Raises
-        PalError if a server rejects the changed license or settings, or does not answer. A server
-        that has never run in this triad, such as a new machine, need not answer.
+        Raises PalError if a server rejects its new files or does not respond. A server that has
+        never joined the triad is not required to respond.
         """
         node = self._node
         self._active_rereads += 1
         try:
-            own: dict[str, Any] = dict(await super().execute("reread", arguments))
-            stale = {alert.text for alert in node.alerts()}
-            # A server that has never run, such as a new machine, has no old files to replace.
-            # Without a quorum, `joined` may be empty or outdated, and a server that runs with the
-            # old files would pass for a new one.
+            local_result: dict[str, Any] = dict(await super().execute("reread", arguments))
+            stale_alerts = {alert.text for alert in node.alerts()}
+            # A server that has never joined has no old files to replace. Without a quorum,
+            # `ever_joined` may be stale, so no server is assumed to be new.
             store = node.store
-            new = (
+            never_joined = (
                 node.server_names.keys() - store.cluster.ever_joined if store.view().quorum else ()
             )
-            outcomes = await self._run_on_peers("reread", {"force": bool(arguments.get("force"))})
+            responses = await self._run_on_peers("reread", {"force": bool(arguments.get("force"))})
         finally:
             self._active_rereads -= 1
-        if refusals := [f"{name}: {o['error']}" for name, o in outcomes.items() if "error" in o]:
+        if errors := [
+            f"{name}: {response['error']}"
+            for name, response in responses.items()
+            if "error" in response
+        ]:
             advice = (
-                "That server keeps its old files. Correct them, and repeat this command; if a loss"
-                " of seats is meant, with --force."
+                "That server is still using its previous files. Correct the new files and retry."
+                " If the loss of seats is intended, add --force."
             )
-            raise ConfigError("\n".join(refusals), advice=advice)
+            raise ConfigError("\n".join(errors), advice=advice)
         # Wait until etcd shows the digests of the other servers' new files, or the result would
         # warn that the files differ.
-        digests = {each["result"]["digests"] for each in outcomes.values() if each}
+        digests = {each["result"]["digests"] for each in responses.values() if each}
         with suppress(TimeoutError):
             async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
                 while digests != {each.digests for each in node.store.cluster.peers}:  # noqa: ASYNC110
                     await asyncio.sleep(RELAY_POLL_INTERVAL_S)
         if self._managed_etcd:
             await wait_for_etcd_restart(node, self._managed_etcd)
-        warnings = [text for text in own["warnings"] if text not in stale]
+        warnings = [text for text in local_result["warnings"] if text not in stale_alerts]
         warnings += [alert.text for alert in node.alerts()]
-        for name, outcome in outcomes.items():
-            if waiting := outcome.get("result", {}).get("after_restart"):
-                keys = ", ".join(waiting)
-                warnings.append(f"On {name}, these settings wait for a restart: {keys}.")
-        silent = [name for name, outcome in outcomes.items() if not outcome]
-        if behind := [name for name in silent if name not in map(node.server_names.get, new)]:
-            failures = [f"{name} does not answer, and has not reread." for name in behind]
+        for name, response in responses.items():
+            if pending := response.get("result", {}).get("after_restart"):
+                keys = ", ".join(pending)
+                warnings.append(f"On {name}, these settings require a restart: {keys}.")
+        unresponsive = [name for name, response in responses.items() if not response]
+        if outdated := [
+            name for name in unresponsive if name not in map(node.server_names.get, never_joined)
+        ]:
+            failures = [
+                f"{name} did not respond and has not reread its files." for name in outdated
+            ]
             log.warning("%s", " ".join(failures))
             raise PalError(
                 "\n".join([*failures, *(f"Warning: {text}" for text in warnings)]),
-                advice="This server has reread. A stopped one reads its files when it starts."
-                " If it runs, see `palclient doctor`, and repeat this command.",
+                advice="The reread succeeded on this server. A stopped server loads its files at"
+                " startup. If the other server is running, run `palclient doctor` and then retry.",
             )
-        return own | {"warnings": warnings}
+        return local_result | {"warnings": warnings}
 
     async def _run_on_peers(
         self, command: str, arguments: Mapping[str, Any]
     ) -> dict[str, dict[str, Any]]:
-        """Run a command on the other two servers, and return the outcome of each by ``port@host``.
+        """Run a command on both peers, and return their responses by ``port@host``.
 
-        An outcome has a ``result`` or an ``error``, or is empty if that server does not answer.
+        Each response has a ``result`` or an ``error``, or is empty if the peer did not respond.
         """
-        own = self._node.store.local.server
-        names = {server: name for server, name in self._node.server_names.items() if server != own}
-        outcomes = await self._relay.send_command(list(names), command, arguments)
-        return {name: outcomes.get(server, {}) for server, name in names.items()}
+        local_id = self._node.store.local.server
+        names = {
+            server: name for server, name in self._node.server_names.items() if server != local_id
+        }
+        responses = await self._relay.send_command(list(names), command, arguments)
+        return {name: responses.get(server, {}) for server, name in names.items()}
 
     async def _execute_for_peer(
         self, command: str, arguments: Mapping[str, Any]
     ) -> Mapping[str, object]:
-        """Run a command that another server has passed on, without passing it on again."""
+        """Run a forwarded command locally, adding the data the sender needs to merge results."""
         result = dict(await super().execute(command, arguments))
         if command == "reread":
             result["digests"] = self._node.store.local.digests
         elif command == "events":
-            folder = self._node.settings.state_dir
-            result["first_us"] = await asyncio.to_thread(read_oldest_event_us, folder)
+            state_dir = self._node.settings.state_dir
+            result["first_us"] = await asyncio.to_thread(read_oldest_event_us, state_dir)
         elif command == "history":
             period = arguments.get("since", ""), arguments.get("until", "")
             result |= await self._node.user_history.read_local(*period)
@@ -299,13 +312,9 @@ class TriadCommandHandler(AdminCommandHandler):
         return result
 
 
-def _iter_failures(outcomes: Mapping[str, Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield the name of each server that has not executed a command, with the reason.
-
-    ``outcomes`` has each server's answer to the administrator's command, by server name. An answer
-    without a ``result`` is a failure.
-    """
-    for name, outcome in outcomes.items():
-        if "result" not in outcome:
-            why = outcome.get("error", "It does not answer.")
-            yield name, "It runs an older palserver." if UNKNOWN_COMMAND in why else why
+def _iter_failures(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
+    """Yield the server name and reason for each response that has no ``result``."""
+    for name, response in responses.items():
+        if "result" not in response:
+            reason = response.get("error", "It did not respond.")
+            yield name, "It runs an older palserver." if UNKNOWN_COMMAND in reason else reason

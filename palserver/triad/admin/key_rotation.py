@@ -1,10 +1,8 @@
-"""Apply a reread license that has other public keys on its SERVER lines.
+"""Apply a license whose SERVER lines have different public keys.
 
-This concerns a triad that derives its TLS certificates for etcd from those public keys. An etcd
-member then refuses any machine whose public key is not in its license. Suppose that one machine is
-dead, and a new license drops the public key of another by mistake. The two running machines then
-refuse each other, and nobody serves. So a reread that drops the public key of a running server
-needs ``--force``.
+When etcd's TLS certificates are derived from these keys, each member rejects machines that its
+license does not list. If one machine is down and a new license mistakenly drops another's key, the
+remaining two cannot form a quorum. Removing a running server's key therefore requires ``--force``.
 """
 
 from __future__ import annotations
@@ -26,71 +24,66 @@ from palserver.triad.node import TriadNode
 from palserver.triad.replication.lineage import LAST_WRITE_KEY
 
 IDLE_BEFORE_RESTART_S = 1.0
-"""How long after an administrator's last command the etcd member may be restarted."""
+"""How long to wait after the last admin command before restarting etcd."""
 
 LIVENESS_TIMEOUT_S = 15.0
-"""How long a reread waits to learn whether a server that does not answer is dead.
+"""How long a reread waits to determine whether an unresponsive server is down.
 
-It is less than `RELAY_TIMEOUT_S`, which is how long another server waits for the result when it has passed
-the reread on to this one.
+Must be less than `RELAY_TIMEOUT_S`, since a peer may be waiting for the result.
 """
 
 RESTART_TIMEOUT_S = 20.0
-"""How long a reread that has restarted the etcd members waits for the triad to serve again."""
+"""How long a reread waits for the triad to resume serving after etcd restarts."""
 
 
 async def compare_server_keys(node: TriadNode, files: LoadedFiles) -> ConfigComparison:
-    """Compare the public keys on the SERVER lines of the present license and of a new one.
+    """Report the server public keys that the new license in ``files`` adds or removes.
 
-    ``files`` has the new license, which a reread is about to load. The result has a message for
-    each public key that is added or dropped.
-
-    etcd admits only machines whose public key is in the license. So if the public key of a running
-    server is dropped, the result also has an objection, which stops the reread unless ``--force``
-    is given.
+    etcd accepts only machines whose key is in the license. Removing a running server's key would
+    lock it out, so that is also reported as a problem, which requires ``--force``.
     """
-    known = node.files
-    if not (known.etcd_keys and files.etcd_keys):
+    current = node.files
+    if not (current.etcd_keys and files.etcd_keys):
         return ConfigComparison([], [])
-    _, old = find_etcd_members(known.settings, known)
-    _, new = find_etcd_members(known.settings, files)
-    added = [each for each in new if each.public_key not in known.etcd_keys]
-    dropped = [each for each in old if each.public_key not in files.etcd_keys]
+    _, old = find_etcd_members(current.settings, current)
+    _, new = find_etcd_members(current.settings, files)
+    added = [member for member in new if member.public_key not in current.etcd_keys]
+    removed = [member for member in old if member.public_key not in files.etcd_keys]
     changes = [
-        f"The key of {each.host} no longer opens etcd: {each.public_key}." for each in dropped
+        f"etcd no longer accepts the key for {member.host}: {member.public_key}."
+        for member in removed
     ]
-    changes += [f"A new key of {each.host} opens etcd: {each.public_key}." for each in added]
-    runs = await asyncio.gather(
-        *(_is_server_running(node, each, old.index(each)) for each in dropped)
+    changes += [
+        f"etcd accepts a new key for {member.host}: {member.public_key}." for member in added
+    ]
+    running = await asyncio.gather(
+        *(_is_server_running(node, member, old.index(member)) for member in removed)
     )
-    harms = [
-        f"{each.host} runs, and would be locked out of etcd: the new license lacks its key"
-        f" {each.public_key}. Is it the license for the right machines? To replace {each.host}, stop it"
-        " first."
-        for each, is_running in zip(dropped, runs, strict=True)
+    lockouts = [
+        f"{member.host} is running and would be locked out of etcd, because the new license is"
+        f" missing its key {member.public_key}. Check that the license is for the right machines."
+        f" To replace {member.host}, stop it first."
+        for member, is_running in zip(removed, running, strict=True)
         if is_running
     ]
-    return ConfigComparison(changes, harms)
+    return ConfigComparison(changes, lockouts)
 
 
-async def _is_server_running(node: TriadNode, member: EtcdMember, line: int) -> bool:
-    """Return whether a server is still running, before a reread drops its public key.
+async def _is_server_running(node: TriadNode, member: EtcdMember, line_index: int) -> bool:
+    """Whether a server is still running, so that removing its public key would lock it out.
 
-    ``member`` is that server's etcd member, and ``line`` is the index of its SERVER line in the
-    present license. The test is a TLS handshake with ``member``. If the machine answers with
-    another public key, the server has been replaced, and the result is False.
-
-    If the handshake gets no answer, this waits up to 15 s. The result is then True only if etcd
-    still lists the server as running.
+    Attempts a TLS handshake with its etcd ``member``. If that presents a different key, the machine
+    has already been replaced. ``line_index`` is the server's position in the current license.
     """
-    store, tls = node.store, node.files.etcd_tls
-    server = store.local.servers[line]
+    store = node.store
+    tls = node.files.etcd_tls
+    server = store.local.servers[line_index]
     if server == store.local.server:
         return True
-    outcome = await probe_tls(member, tls.current) if tls else HandshakeResult.UNKNOWN
-    if outcome is not HandshakeResult.UNKNOWN:
-        return outcome in {HandshakeResult.TRUSTED, HandshakeResult.REJECTED_BY_PEER}
-    # Its member may only be restarting. A server that has died is present until its lease ends.
+    result = await probe_tls(member, tls.current) if tls else HandshakeResult.UNKNOWN
+    if result is not HandshakeResult.UNKNOWN:
+        return result in {HandshakeResult.TRUSTED, HandshakeResult.REJECTED_BY_PEER}
+    # The etcd member may only be restarting, so wait to see whether the server's lease expires.
     deadline = clock.elapsed_s() + min(LIVENESS_TIMEOUT_S, store.view().failover_s)
     while server in store.cluster.other_servers and store.view().quorum:
         if clock.elapsed_s() > deadline:
@@ -100,45 +93,41 @@ async def _is_server_running(node: TriadNode, member: EtcdMember, line: int) -> 
 
 
 async def restart_etcd_on_key_change(
-    node: TriadNode, member: EtcdSupervisor, is_busy: Callable[[], bool]
+    node: TriadNode, supervisor: EtcdSupervisor, is_busy: Callable[[], bool]
 ) -> None:
-    """Restart this machine's etcd member whenever a reread changes the servers' public keys.
+    """Restart the local etcd member whenever the license's server keys change, until canceled.
 
-    etcd reads the public keys that it trusts only at its start. This runs until it is cancelled.
-
-    The restart is put off while ``is_busy()`` is true, which means that an administrator's command
-    is under way. Such a command travels to the other servers through etcd, so a restart could make
-    it fail.
+    etcd loads its trusted keys only at startup. Admin commands are relayed through etcd, so the
+    restart is postponed while ``is_busy()`` reports one in progress.
     """
     while True:
         await asyncio.sleep(POLL_INTERVAL_S)
-        if {*node.files.etcd_keys} == {each.public_key for each in member.members}:
+        if {*node.files.etcd_keys} == {member.public_key for member in supervisor.members}:
             continue
         with suppress(TimeoutError):
             async with asyncio.timeout(RELAY_TIMEOUT_S):
                 await _wait_until_idle(is_busy)
-        member.update_trusted_keys(node.files)
-        node.store.etcd.set_endpoints(member.urls)
+        supervisor.update_trusted_keys(node.files)
+        node.store.etcd.set_endpoints(supervisor.urls)
 
 
-async def wait_for_etcd_restart(node: TriadNode, member: EtcdSupervisor) -> None:
-    """After a reread that restarts the etcd members, wait until the triad has a master again.
+async def wait_for_etcd_restart(node: TriadNode, supervisor: EtcdSupervisor) -> None:
+    """If the server keys have changed, wait for etcd to restart and for a master to be elected.
 
-    The members restart when the public keys on the SERVER lines have changed. Without this wait,
-    the administrator's next command would find etcd down, and fail.
+    Otherwise, the administrator's next command would fail because etcd is down.
     """
     keys = {*node.files.etcd_keys}
-    if not keys or member.trusted_keys == keys:
+    if not keys or supervisor.trusted_keys == keys:
         return
     store = node.store
     with suppress(TimeoutError):
         async with asyncio.timeout(RESTART_TIMEOUT_S):
-            # The view lags behind the loss of the quorum, so etcd is asked too.
-            while (
-                member.trusted_keys != keys
+            # The cached view is slow to reflect a lost quorum, so also query etcd directly.
+            while (  # noqa: ASYNC110
+                supervisor.trusted_keys != keys
                 or not await _has_quorum(node)
                 or not store.view().master
-            ):  # noqa: ASYNC110
+            ):
                 await asyncio.sleep(POLL_INTERVAL_S)
 
 
@@ -150,8 +139,8 @@ async def _has_quorum(node: TriadNode) -> bool:
 
 
 async def _wait_until_idle(is_busy: Callable[[], bool]) -> None:
-    quiet_since = clock.elapsed_s()
-    while clock.elapsed_s() < quiet_since + IDLE_BEFORE_RESTART_S:
+    idle_since = clock.elapsed_s()
+    while clock.elapsed_s() < idle_since + IDLE_BEFORE_RESTART_S:
         await asyncio.sleep(POLL_INTERVAL_S)
         if is_busy():
-            quiet_since = clock.elapsed_s()
+            idle_since = clock.elapsed_s()

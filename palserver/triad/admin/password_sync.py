@@ -1,7 +1,4 @@
-"""Send the console's password to each server of the triad that starts.
-
-The password may have been changed while that server was down.
-"""
+"""Send the console password to each peer that starts, in case it missed a change."""
 
 from __future__ import annotations
 
@@ -15,17 +12,14 @@ from palserver.triad.node import TriadNode
 
 POLL_INTERVAL_S = 1.0
 RETRY_INTERVAL_S = 30.0
-"""The pause before the console's password is sent again to a server that has not accepted it.
-
-For example, a server of release 0.2.0 does not know the command.
-"""
+"""The delay before retrying a peer that failed. Release 0.2.0, for example, always does."""
 
 
 async def sync_password_to_peers(node: TriadNode, relay: AdminCommandRelay) -> None:
-    """Send the console's password once to each other server that starts, until cancelled.
+    """Send the console password once to each peer that starts, until canceled.
 
-    That server may have been down when the password was changed. Each change has a serial number,
-    and a server keeps the password with the highest, so an old password never replaces a newer one.
+    The peer may have missed a change while it was down. Servers keep the password with the highest
+    serial number, so an old one never replaces a newer one.
     """
     due_at: dict[str, float] = {}
     while True:

@@ -1,9 +1,8 @@
-"""Carry an administrator's command to the other servers through etcd.
+"""Forward admin commands to peers through etcd, which requires no extra port or secret.
 
-Going through etcd means that the servers need no further port or secret. The asking server writes
-the etcd key ``live/asked/NAME``, which the others find when they next poll etcd. The addressed
-server writes its answer in parts below ``answers/NAME/``, and then ``answers/NAME`` to say that it
-is complete. All these keys are attached to an etcd lease of 30 s, so that none is left behind.
+The sender writes a request to ``live/asked/ID``, which the recipient sees on its next poll. The
+recipient writes its response in chunks under ``answers/ID/``, and then ``answers/ID`` to mark it
+complete. All these keys share a 30-second etcd lease, so none is left behind.
 """
 
 from __future__ import annotations
@@ -32,10 +31,7 @@ log = logging.getLogger("palserver")
 
 
 class AdminCommandRelay:
-    """Passes an administrator's commands between the servers of a triad, through etcd.
-
-    When a command arrives for this server, ``execute`` is called to run it.
-    """
+    """Sends admin commands to peers through etcd, and runs incoming ones with ``execute``."""
 
     def __init__(self, store: EtcdStore, execute: CommandHandler) -> None:
         self._store = store
@@ -45,20 +41,15 @@ class AdminCommandRelay:
 
     @property
     def is_handling_request(self) -> bool:
-        """Whether this server is busy with an administrator's command that another has passed on.
-
-        That lasts from the start of the command until the other server has fetched the answer from
-        etcd.
-        """
+        """Whether a forwarded command is running, or its response has yet to be collected."""
         return bool(self._request_tasks) and self._store.view().quorum
 
     async def send_command(
         self, servers: Sequence[str], command: str, arguments: Mapping[str, object]
     ) -> dict[str, dict[str, Any]]:
-        """Let these servers execute a command, and return the outcome from each that answers.
+        """Send an admin command to ``servers`` through etcd, and return their responses by ID.
 
-        The result maps each server's id to its outcome, which has the command's ``result`` or its
-        ``error``.
+        Each response has a ``result`` or an ``error``. Servers that do not respond are omitted.
         """
         etcd = self._etcd
         outcomes = {}
@@ -88,26 +79,21 @@ class AdminCommandRelay:
             await etcd.call("lease/revoke", {"ID": str(lease)})
         return outcomes
 
-    async def _read_response(self, name: str) -> Any:
-        """Return the answer to a command from etcd; None if it is not complete yet.
-
-        ``name`` is the random id under which the command was sent.
-        """
+    async def _read_response(self, request_id: str) -> Any:
+        """Reassemble a peer's chunked response from etcd, or return None if it is incomplete."""
         etcd = self._etcd
         if not etcd.parse_entries(
-            await etcd.call("kv/range", etcd.key_range(RESPONSES_PREFIX + name))
+            await etcd.call("kv/range", etcd.key_range(RESPONSES_PREFIX + request_id))
         ):
             return None
-        pages = etcd.read_pages(f"{RESPONSES_PREFIX}{name}/", sizes=[2])
-        parts = [each.value async for _, page in pages for each in page.values()]
-        return json.loads(zlib.decompress(b"".join(parts))) if parts else None
+        pages = etcd.read_pages(f"{RESPONSES_PREFIX}{request_id}/", sizes=[2])
+        chunks = [entry.value async for _, page in pages for entry in page.values()]
+        return json.loads(zlib.decompress(b"".join(chunks))) if chunks else None
 
     def dispatch_requests(self) -> None:
-        """Start a task for each new administrator's command that was passed on to this server.
-
-        The commands are found among the etcd keys that this server has last read.
-        """
+        """Start a task for each new forwarded admin command in the last read from etcd."""
         entries = self._store.session.entries
+        # Keep a finished task while its key exists, so that the command does not run twice.
         self._request_tasks = {
             key: task
             for key, task in self._request_tasks.items()
@@ -120,22 +106,24 @@ class AdminCommandRelay:
                 )
 
     async def _handle_request(self, etcd: EtcdClient, entry: KeyValue) -> None:
+        """Run a forwarded command if it is addressed to this server, and respond through etcd."""
         server, *request = json.loads(entry.value)
         if server != self._store.local.server:
             return
         try:
-            outcome = await execute_request(self._execute, json.dumps(request).encode())
+            response = await execute_request(self._execute, json.dumps(request).encode())
         except Exception as error:
-            # Nobody awaits this task, and the asking server would wait for its whole time limit.
-            log.exception("The %s of another server has failed.", request[0])
-            failure = f"The command has failed on that server: {error!r}."
-            outcome = {"error": failure, "advice": "See its log.", "is_config": False}
-        content = await asyncio.to_thread(zlib.compress, json.dumps(outcome).encode())
+            # Nothing awaits this task, so report the error instead of letting the sender time out.
+            log.exception("The %s command forwarded by another server failed.", request[0])
+            failure = f"The command failed on that server: {error!r}."
+            response = {"error": failure, "advice": "See its log.", "is_config": False}
+        content = await asyncio.to_thread(zlib.compress, json.dumps(response).encode())
         key = RESPONSES_PREFIX + entry.key.removeprefix(REQUESTS_PREFIX)
         try:
+            # etcd limits the request size, so write chunks and then a completion marker.
             for start in range(0, len(content), CHUNK_BYTES):
-                part = content[start : start + CHUNK_BYTES]
-                await etcd.transact([etcd.put_op(f"{key}/{start:012}", part, entry.lease)])
+                chunk = content[start : start + CHUNK_BYTES]
+                await etcd.transact([etcd.put_op(f"{key}/{start:012}", chunk, entry.lease)])
             await etcd.transact([etcd.put_op(key, b"complete", entry.lease)])
         except EtcdError as error:
-            log.warning("Cannot answer the %s of another server: %s.", request[0], error)
+            log.warning("Cannot respond to another server's %s command: %s.", request[0], error)

@@ -1,7 +1,7 @@
-"""Decide when this server becomes master, how long it serves, and when it gives way.
+"""Decide when this server runs for master and when it steps down.
 
-`EtcdSession` makes the requests to etcd that these decisions need. The docstring of the package
-shows how the conditions here work together, so that no seat is granted twice.
+`EtcdSession` performs the etcd requests. See `palserver.triad` for how these rules together prevent
+a seat from being granted twice.
 """
 
 from __future__ import annotations
@@ -23,30 +23,27 @@ from palserver.triad.etcd.health import EtcdHealthMonitor
 from palserver.triad.replication.replica import SeatTableReplica
 
 PRIMARY_HEAD_START_S = 3.0
-"""How long the secondary waits before it runs for master, so that the primary can win first."""
+"""How long the secondary waits before running for master, so that the primary can win."""
 
 BOOTSTRAP_DELAY_S = 5.0
-"""How long two servers delay a new triad's first election for the third server.
+"""How long a new triad's first election waits for the third server.
 
-The third may have been a single server before, whose held seats must not be granted again.
+That server may have run standalone, and its held seats must not be granted again.
 """
 
 
 class MasterElector:
-    """One server's part in the elections of a master.
+    """Runs one server's side of the master election.
 
-    After each poll of etcd, `EtcdStore` calls `update_term` with what it has read, and then `act`.
-    The order matters: the server has stopped serving before `act` gives the master key away.
+    On each poll, `EtcdStore` calls `update_cluster_state` and then `run_cycle`. The order ensures
+    that the server steps down before it releases the master key.
 
     Attributes:
-        roster: Which servers were running, and who was master, at the last poll.
-        table_watch: The background task that keeps ``replica`` current on a standby. It locks the
-            replica, so it must be stopped before this server writes as master.
-        wake: Makes the server poll etcd now.
-        fence: The condition that this server attaches to its writes as master. It makes etcd refuse
-            them once the server has lost the master key. None while it is not master.
-        valid_until: Until when this server's etcd lease surely lasts, by `clock.elapsed_s`. After
-            that, ``roster`` may be outdated and another server may be master.
+        cluster: The cluster state as of the last poll.
+        table_watch: The task that keeps ``replica`` current on a standby. It holds the replica's
+            lock, so it must be stopped before this server writes as master.
+        lease_valid_until: The `clock.elapsed_s` time after which the etcd lease may have expired.
+            From then on, ``cluster`` may be stale and another server may be master.
     """
 
     def __init__(
@@ -60,6 +57,7 @@ class MasterElector:
         table_watch: RepeatingTask,
         request_poll: Callable[[], None],
     ) -> None:
+        """Start as a standby, which does not run for master until `next_term` is called."""
         self.session = session
         self.replica = replica
         self.cluster = cluster
@@ -67,11 +65,15 @@ class MasterElector:
         self.prober = prober
         self.table_watch = table_watch
         self.request_poll = request_poll
+        # The etcd condition that rejects a deposed master's writes. None unless master.
         self.fence: Json | None = None
         self.lease_valid_until = LONG_AGO
+        # Resolves when this server is elected.
         self._term_future: asyncio.Future[MasterTerm] | None = None
+        # Writes the local copy back to etcd after data loss.
         self._repair_task: asyncio.Task[None] | None = None
         self._is_read_only = False
+        # The start times of the delays that precede an election.
         self._eligible_since = NEVER
         self._repair_needed_since = NEVER
 
@@ -79,46 +81,38 @@ class MasterElector:
     def is_master(self) -> bool:
         """Whether this server may grant and renew seats now.
 
-        It is False as soon as this server's etcd lease may have ended, even if the server has not
-        heard from etcd since.
+        Becomes False as soon as the etcd lease may have expired, even if etcd is unreachable.
         """
-        # The clock is read here each time, because a timer would be too late when the process was
-        # frozen. On waking, the process may handle a client's renewal before the timer. It must not
-        # confirm that renewal, since a new master may have freed the seat meanwhile.
+        # Check the clock instead of using a timer. After a pause, the process could handle a
+        # client's renewal before the timer fires, and confirm a seat that a new master has freed.
         return self.fence is not None and clock.elapsed_s() < self.lease_valid_until
 
     @property
     def is_standby(self) -> bool:
-        """Whether this server is neither master nor writing its local copy back to etcd."""
+        """Whether this server is neither master nor repairing etcd."""
         return self.fence is None and self._repair_task is None
 
     def next_term(self) -> asyncio.Future[MasterTerm]:
-        """Stop being master, and return a future that is set when this server is elected again.
+        """Step down, and return a future for the next term that this server wins.
 
-        The future's result is the new term. The server takes part in elections only while the
-        future is pending, so cancelling the future withdraws it.
+        The server is a candidate only while the future is pending, so canceling it withdraws.
         """
         self.fence = None
         self._term_future = asyncio.get_running_loop().create_future()
         return self._term_future
 
     def step_down(self) -> None:
-        """Stop acting as master at once, without deleting the master key in etcd."""
+        """Stop serving immediately, without releasing the master key."""
         self.fence = None
 
     def close(self) -> None:
-        """Stop serving, and cancel any writing of the local copy back to etcd."""
+        """Step down, and cancel any repair in progress."""
         self.step_down()
         if self._repair_task:
             self._repair_task.cancel()
 
     def update_cluster_state(self, cluster: ClusterState) -> None:
-        """Take note of the latest read of etcd, and stop being master if that is necessary.
-
-        ``roster`` says which servers run and who has the master key. A master stops, for example,
-        when it has lost the master key or the quorum. ``valid_until`` is set to the time until
-        which this server's etcd lease now lasts.
-        """
+        """Record the latest state from etcd, and step down if this server may no longer serve."""
         self.cluster = cluster
         self.lease_valid_until = self.session.valid_until
         self._repair_needed_since = (
@@ -138,48 +132,49 @@ class MasterElector:
             self.step_down()
 
     async def run_cycle(self) -> None:
-        """Take the next step of the election, after a poll of etcd. Raises EtcdError.
+        """Take the next election step after a poll. Raises EtcdError.
 
-        The server runs for master, gives up the master key, or asks how long the present master's
-        etcd lease still lasts.
+        Depending on the cluster state, the server releases the master key (the leader lock),
+        monitors the current master's lease, or runs for master. It does none of these while it is
+        restoring lost data to etcd.
         """
         session = self.session
-        roster = self.cluster
-        token = roster.lineage.last_write.token
+        cluster = self.cluster
+        token = cluster.lineage.last_write.token
         was_last_master = token == session.election_token
         if self._repair_task:
             if self._repair_task.done():
-                repair, self._repair_task = self._repair_task, None
-                repair.result()
+                task, self._repair_task = self._repair_task, None
+                task.result()  # Propagate any error.
                 self.request_poll()
         elif session.holds_master_key and (
             self._must_release_key or self._is_blocked_by_standalone
         ):
             await session.release_master_key()
-        elif roster.master and not session.holds_master_key:
+        elif cluster.master and not session.holds_master_key:
             self._eligible_since = NEVER
             await session.check_master_lease(token)
         elif self._is_candidate():
             await self._run_for_master()
-        elif not roster.master and was_last_master and session.released_token != token:
-            # This server was the last master, has lost its key, and is no candidate. It says that
-            # it has stopped, so that the next master need not wait for a whole etcd lease.
+        elif not cluster.master and was_last_master and session.released_token != token:
+            # This server lost the key and cannot run again. Announce that it has stopped serving,
+            # so that its successor need not wait a full lease TTL.
             await session.release_master_key()
 
     @property
     def _must_release_key(self) -> bool:
-        """Whether this server must give up the master key, if it has it.
+        """Whether this server must release the master key (the leader lock), if it holds it.
 
-        That is so if it may not be master at all, for example as the tertiary. It is also so if the
-        license has PRIMARY_IS_MASTER, and the primary is ready to take over.
+        It must if it is ineligible, or to fail back to the primary under PRIMARY_IS_MASTER.
         """
-        roster = self.cluster
-        if not roster.may_hold_master_key:
+        cluster = self.cluster
+        if not cluster.may_hold_master_key:
             return True
-        # With PRIMARY_IS_MASTER the primary takes over when it is back. But lost seats must be
-        # back in etcd first. And an election is a write: if etcd is full, nobody could follow this
-        # master, and held seats would no longer be renewed.
-        return roster.should_fail_back and not roster.repair_source and not self.etcd_health.is_full
+        # Postpone the failback while etcd has lost data or is full. A full etcd cannot record an
+        # election, so there would be no master to renew the held seats.
+        return (
+            cluster.should_fail_back and not cluster.repair_source and not self.etcd_health.is_full
+        )
 
     @property
     def _is_blocked_by_standalone(self) -> bool:
@@ -199,21 +194,21 @@ class MasterElector:
         It needs the master key in order to serve, or to write its local copy back to an etcd that
         has lost seats.
         """
-        roster = self.cluster
+        cluster = self.cluster
         session = self.session
         now = clock.elapsed_s()
-        token = roster.lineage.last_write.token
+        token = cluster.lineage.last_write.token
         wants_term = self._term_future is not None and not self._term_future.done()
         # That the master key is absent is not enough: its last holder may not know that yet, and
         # still be serving. `EtcdSession.vacant_at` says how long to wait.
         is_free = session.holds_master_key or session.is_takeover_safe(token)
         if (
-            not (wants_term and is_free and roster.peers and roster.may_hold_master_key)
+            not (wants_term and is_free and cluster.peers and cluster.may_hold_master_key)
             or self._is_blocked_by_standalone
         ):
             self._eligible_since = NEVER
             return False
-        if roster.repair_source:
+        if cluster.repair_source:
             # `is_free` proves nothing here:
             # 1. A server becomes master after a snapshot of etcd was taken.
             # 2. etcd is restored from the snapshot, and so knows nothing of that master.
@@ -233,8 +228,8 @@ class MasterElector:
         # Without a token, this is the first election of the triad.
         if not token and not self._may_bootstrap(now - self._eligible_since):
             return False
-        lets_primary_go_first = roster.role is Role.SECONDARY and (
-            roster.is_primary_ready or not token
+        lets_primary_go_first = cluster.role is Role.SECONDARY and (
+            cluster.is_primary_ready or not token
         )
         if (
             lets_primary_go_first
@@ -245,95 +240,83 @@ class MasterElector:
         # A standby whose watch is behind lacks the last grants, and would grant those seats again.
         return (
             self.replica.cache is not None
-            and self.replica.lineage.last_write == roster.lineage.last_write
+            and self.replica.lineage.last_write == cluster.lineage.last_write
         )
 
     def _may_bootstrap(self, waited_s: float) -> bool:
-        """Return whether a new triad may elect its first master, with an empty seat table.
+        """Whether a new triad may elect its first master and start with an empty seat table.
 
-        When a site grows from one server to three, programs still hold seats from the old server.
-        If the two new servers began without it, they would grant those seats a second time.
-
-        So the result is False while a server is missing that is known to have granted seats. Any
-        other missing server is first asked for its status, and gets 5 s to join. ``waited_s`` is
-        how long this server has waited so far.
+        After a migration from one server to three, clients still hold seats from the original
+        server, and starting without it would grant them twice. So wait indefinitely for a server
+        that is known to have granted seats, and briefly for any other missing server.
         """
-        roster = self.cluster
+        cluster = self.cluster
         absent_servers = self.prober
-        if roster.required_for_bootstrap or not absent_servers.previous_masters.isdisjoint(
-            roster.local.servers
+        if cluster.required_for_bootstrap or not absent_servers.previous_masters.isdisjoint(
+            cluster.local.servers
         ):
             return False
-        return not roster.missing_servers or waited_s >= BOOTSTRAP_DELAY_S
+        return not cluster.missing_servers or waited_s >= BOOTSTRAP_DELAY_S
 
     async def _run_for_master(self) -> None:
-        """Try to take the master key, and begin to serve if that succeeds.
-
-        If etcd has lost seats, the server instead starts to write its local copy back to etcd.
-        """
+        """Try to acquire the master key, and then start serving, or repair etcd if it lost data."""
         session = self.session
         replica = self.replica
-        own = self.cluster.local
-        found = self.cluster.lineage
-        # A full etcd cannot store an election. The holder of the key goes on under its old term
-        # number, and only renews the held seats.
+        local = self.cluster.local
+        previous = self.cluster.lineage
+        # A full etcd cannot record an election, so the key's holder resumes its term read-only.
         if self.etcd_health.is_full:
             if session.holds_master_key and not self.cluster.repair_source:
                 self._begin_term(is_read_only=True)
             return
-        # The watch would apply this election's rows a second time, and its lock would keep the new
-        # master from writing.
+        # The watch would apply the election's write twice, and its lock would block new writes.
         await self.table_watch.stop()
         # Clients ignore a master whose term is below one that they have seen. After a restore the
         # local copy knows a later term than etcd, and if the copy is from a backup too, clients
         # know still later ones. So do the clients of a server that has served alone.
-        term = max(found.last_write.term, replica.lineage.last_write.term)
+        term = max(previous.last_write.term, replica.lineage.last_write.term)
         term = max(term, self.prober.max_standalone_term) + 1
         # A copy that names no servers is the table of a single server. It was never in etcd, so
         # etcd lacks it without having been restored.
         is_restored = self.cluster.repair_source and replica.lineage.meta.servers
         if is_restored:
             term = max(term, replica.lineage.term_after_restore(clock.wall_s()))
-        lineage = found.with_new_term(term, own.servers, clock.wall_s(), replica.lineage.meta)
+        lineage = previous.with_new_term(term, local.servers, clock.wall_s(), replica.lineage.meta)
         # A usage report warns if it lacks the history of a listed master. A server that only
         # restores etcd grants nothing, so it is not listed. A former single server is listed, since
         # it has granted seats before.
-        if own.history and not is_restored:
-            lineage = lineage.with_master(own.history, own.name, clock.wall_s())
+        if local.history and not is_restored:
+            lineage = lineage.with_master(local.history, local.name, clock.wall_s())
         if self.cluster.repair_source:
-            replica.record_repair_attempt(found.last_write, lineage.last_write.token)
-        if not await session.acquire_master_key(own.server, found, lineage):
+            replica.record_repair_attempt(previous.last_write, lineage.last_write.token)
+        if not await session.acquire_master_key(local.server, previous, lineage):
             self.request_poll()
         elif self.cluster.repair_source:
             self._repair_task = asyncio.create_task(
-                replica.repair(found.last_write, lineage, session.fencing_condition())
+                replica.repair(previous.last_write, lineage, session.fencing_condition())
             )
             self._repair_task.add_done_callback(lambda _: self.request_poll())
-        elif replica.lineage.last_write == found.last_write:
-            # The replica has exactly the table that the election continues. Its watch is stopped,
-            # so it gets the election's own rows from here.
+        elif replica.lineage.last_write == previous.last_write:
+            # The replica is up to date. Its watch is stopped, so apply the election's write here.
             replica.apply(lineage.to_rows())
-            self.cluster = replace(self.cluster, master=own.server, lineage=lineage)
+            self.cluster = replace(self.cluster, master=local.server, lineage=lineage)
             self._begin_term(is_read_only=False)
 
     def _begin_term(self, *, is_read_only: bool) -> None:
-        """Make this server master, after it has got the master key.
+        """Start serving after winning an election, by resolving the future from `next_term`.
 
-        The future from `next_term` gets the new term, with a copy of the seat table. With
-        ``is_read_only``, the master only renews held seats, because etcd is out of space. Nothing
-        happens if this server's etcd lease may have ended meanwhile.
+        In a read-only term, etcd is out of space and the master only renews held seats.
         """
-        stored = self.replica.cache
+        cache = self.replica.cache
         number = self.replica.lineage.last_write.term
-        # The answer to an election can come so late that this server's lease has ended, and another
-        # server is master by now.
-        is_in_time = clock.elapsed_s() < self.lease_valid_until
-        if stored and is_in_time and self._term_future and not self._term_future.done():
+        # If etcd's response was delayed, the lease may have expired and another server taken over.
+        is_lease_valid = clock.elapsed_s() < self.lease_valid_until
+        if cache and is_lease_valid and self._term_future and not self._term_future.done():
             self.fence = self.session.fencing_condition()
             self._is_read_only = is_read_only
-            # A copy, since the master's table gets each grant before etcd has it. The replica must
-            # have only what is stored, or a later term would begin with grants that etcd lacks.
-            table = stored.table.copy_without(())
+            # The master applies grants before they are committed, so give it a copy. The replica
+            # must contain only committed data, because later terms start from it.
+            table = cache.table.copy_without(())
             self._term_future.set_result(
                 MasterTerm(number=number, table=table, is_read_only=is_read_only)
             )

@@ -1,12 +1,12 @@
-"""Ask servers that are named in the license, but missing from etcd, for their status over HTTP.
+"""Probe servers over HTTP that are listed in the license but not registered in etcd.
 
-When a site grows from one server to three, the old server may still run alone, or be unable to
-reach etcd. The new servers must learn of that, or they would grant its seats a second time. The
-same holds later for a server that has left the triad; see `lone_servers`.
+During a migration to a triad, the original server may still be running standalone, or be unable to
+reach etcd. The new servers must detect this to avoid granting its seats twice. The same applies to
+a server that leaves the triad later; see `split_brain`.
 
-The TLS certificate of the answering server is not checked. A forged answer could only cause a
-warning, delay an election, or make the next term's number higher. The warning names the address
-that has answered, so that the administrator can tell whether it is the right machine.
+Probes do not verify TLS certificates. A forged response can only cause a warning, delay an
+election, or raise the next term number. The warning includes the responding address, so that the
+administrator can check it.
 """
 
 from __future__ import annotations
@@ -38,50 +38,34 @@ from palserver.triad.election.split_brain import StandaloneServerTracker, is_unr
 
 
 class MissingServerProber:
-    """Asks the triad's servers that have not appeared in etcd for their status over HTTP.
+    """Probes servers that are missing from etcd, in case they grant the same seats standalone.
 
-    Such a server may still run as a single server, and grant the same seats as the triad. Servers
-    are named by their ids. `TriadNode` sets the first three attributes.
-
-    Attributes:
-        lines: The SERVER line of each server, which has the address to ask.
-        features: The licensed features. When a SERVER line has no port, all default ports are
-            tried, and an answer counts only if that server has one of these features.
-        has_tls: Whether HTTPS is tried before HTTP.
-        singles: The servers that served the triad's features as single servers when they were last
-            asked.
-        holding_back: The servers that ran with a license for one server when they were last asked,
-            but granted nothing, because they held back for their former servers.
-        unrelated: The servers at whose address an unrelated server last responded.
-        lone: The servers for which the triad elects no master. They are the servers in ``singles``,
-            and any that has left ``singles`` in the last 10 s and may only be restarting.
-        lone_term: The highest term that a server in ``singles`` has ever reported.
-        lone_table: The cluster id and the term in the latest answer from a server in ``singles``.
-        with_table: The servers whose status has shown a term above 0, so that they may have granted
-            seats. They stay in this set when they stop answering, since they may be restarting.
-        answers: For each server in ``with_table``, a text for warnings. It gives the URL that has
-            answered, and the name and release in the answer.
-        has_asked: Whether `ask` has been completed since this server last gained a quorum.
+    All collections are keyed by server ID.
     """
 
     def __init__(self) -> None:
+        # What to probe, and whether to try HTTPS first. Set by `TriadNode`.
         self.server_lines: Mapping[str, ServerLine] = {}
         self.features: Collection[str] = ()
         self.has_tls = False
+        # The results of the last round of probes.
         self.serving_standalone: set[str] = set()
-        self.blocked_standalone: set[str] = set()
-        self.unrelated: set[str] = set()
+        self.blocked_standalone: set[str] = set()  # Suspended by their split-brain protection.
+        self.unrelated: set[str] = set()  # A different license server responds at their address.
+        # The standalone servers that block elections, including any that may be restarting.
         self.standalone_tracker = StandaloneServerTracker()
         self.max_standalone_term = 0
-        self.standalone_cluster_and_term = "", 0
+        self.standalone_cluster_and_term = "", 0  # From the most recent response.
+        # Servers that may have granted seats. Never removed, since they may only be restarting.
         self.previous_masters: set[str] = set()
-        self.response_summaries: dict[str, str] = {}
+        self.response_summaries: dict[str, str] = {}  # Identifies them in warnings.
+        # Whether a round has completed since this server last gained a quorum.
         self.has_probed = False
 
     async def probe(self, servers: Sequence[str], cluster_id: str = "") -> None:
-        """Ask the servers with these ids for their status over HTTP, and note what they answer.
+        """Query the status of ``servers`` concurrently, to find any that are running standalone.
 
-        ``cluster`` is the triad's cluster ID, if it has one.
+        ``cluster_id`` is the triad's ID, if it has one, and is used to rule out unrelated servers.
         """
         unrelated: set[str] = set()
         singles: dict[str, str] = {}
@@ -122,22 +106,18 @@ class MissingServerProber:
         self.has_probed = True
 
     async def _fetch_status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
-        """Ask the host of a SERVER line for its status at ``port``, with or without TLS.
-
-        Returns the URL that has answered, and the status reply.
-        """
+        """Query the host of a SERVER line at ``port``, and return the URL and its status."""
         url, status = await fetch_status(get_server_host(line), port, has_tls=self.has_tls)
-        # The default ports are shared with the servers of other vendors.
+        # Other vendors' servers also use the default ports.
         if not line.port and (await self._fetch_features(url, status)).isdisjoint(self.features):
             raise LookupError("it serves other features")
         return url, status
 
     async def _has_same_features(self, url: httpx.URL) -> bool:
-        """Whether the server at ``url`` has a valid license for one of the triad's features.
+        """Whether the server at ``url`` has an unexpired license for any of the triad's features.
 
-        A triad elects no master while one of its machines grants the same seats as a single server.
-        If that machine's license has ended or is for another product, it grants none of them, and
-        the triad must serve. The result is also True if the answer does not tell.
+        If not, it cannot grant the same seats, and must not block the triad's elections. Returns
+        True if its metrics are inconclusive.
         """
         valid = parse_unexpired_features(
             (await fetch_unverified(url, "/metrics")).decode(), clock.wall_s()
@@ -165,7 +145,10 @@ class MissingServerProber:
 
 
 def _is_blocked_standalone(status: Any) -> bool:
-    """Whether this is the status of a single server that holds back. Only then has it no quorum."""
+    """Whether ``status`` is from a standalone server that split-brain protection has suspended.
+
+    That is the only case in which a standalone server reports no quorum.
+    """
     return len(status["triad"]) == 1 and not status["quorum"]
 
 
@@ -174,4 +157,4 @@ def _summarize_response(url: httpx.URL, status: Any) -> str:
         escape_unprintable(str(status.get(name, "?")), limit=60)
         for name in ("node", "software", "term")
     )
-    return f"{url} has answered as {node} ({software}, term {term})"
+    return f"{url} responded as {node} ({software}, term {term})"

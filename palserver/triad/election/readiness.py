@@ -1,15 +1,14 @@
-"""Decide whether a server that follows the master may show the state ``standby``.
+"""Decide whether a server may report the ``standby`` state.
 
-Administrators take one master and two standbys in the status as a sign that they may stop a
-machine. So a server must show ``standby`` only if the triad would survive the loss of any one
-machine. Having the current seat table is not enough for that, as this case shows:
+Administrators read one master and two standbys as permission to stop a machine, so ``standby`` must
+mean that the triad can survive losing any one. An up-to-date replica is not enough:
 
-1. A new machine starts. Its server joins at once, but its etcd member needs some seconds.
-2. The administrator sees two standbys, and stops the master with its member.
-3. One member is left, so etcd has no quorum. Two servers run, and nobody serves.
+1. A new machine starts. Its server joins immediately, but its etcd member takes a few seconds.
+2. The administrator sees two standbys, and stops the master along with its etcd member.
+3. With one member left, etcd has no quorum, and neither remaining server can serve.
 
-So a server shows ``starting`` until it is ready. Meanwhile it still tells clients which server is
-master, and parks their requests.
+A server therefore reports ``starting`` until it is ready. In that state, it still directs clients
+to the master and accepts their long polls.
 """
 
 from __future__ import annotations
@@ -25,60 +24,64 @@ from palserver.triad.etcd.client import EtcdClient, EtcdError, get_cluster_id
 from palserver.triad.replication.lineage import LAST_WRITE_KEY, SeatTableLineage, WriteId
 
 WARNING_DELAY_S = 3.0
-"""How long this machine's etcd member may be missing from etcd's quorum before the server warns.
+"""How long the local etcd member may be unavailable before the server warns.
 
-That is longer than a normal election of etcd's leader, during which no etcd member answers.
+This outlasts a normal etcd leader election, during which no member responds.
 """
 
 MEMBER_NOT_VOTING_WARNING = (
-    "The etcd member of this server does not vote, so the triad depends on both other machines."
-    " Stop neither until this warning has ended."
+    "This server's etcd member is not voting, so the triad depends on both other machines."
+    " Do not stop either of them until this warning clears."
 )
 REPLICA_LAG_WARNING = (
-    "This server lacks the latest seats, and could not take over now. Check its load, and its"
-    " network to etcd."
+    "This server's copy of the seat table is lagging, so it cannot take over as master. Check its"
+    " load and its network connection to etcd."
 )
 LICENSE_MISMATCH_WARNING = (
-    "Without the master, this server would have no quorum: its license and that of the third server"
-    " have different SERVER lines. Give all three the same license, and run palserver reread."
+    "This server would lose its quorum if the master stopped, because the two standbys have"
+    " different SERVER lines. Install the same license on all three, and run `palserver reread`."
 )
 
 
 def find_local_member_url(urls: Sequence[str], host: str, other_hosts: Sequence[str]) -> str:
-    """Return which of the etcd members at ``urls`` runs on this machine, judged by host names.
+    """Guess from host names which member of an external etcd cluster runs on this machine.
 
-    This is for an etcd that the administrator runs. ``host`` is the host on this server's SERVER
-    line, and ``other_hosts`` are the hosts on the other two lines. The result is the one URL that
-    matches ``host`` and none of ``other_hosts``. It is empty if no URL or several URLs do.
+    Returns the URL that matches this server's ``host`` and none of the peers' ``other_hosts``, or
+    an empty string unless there is exactly one.
     """
 
-    def is_on(url: str, server_host: str) -> bool:
-        one = normalize_host(urlsplit(url).hostname or "")
-        other = normalize_host(server_host)
+    def matches(url: str, server_host: str) -> bool:
+        url_name = normalize_host(urlsplit(url).hostname or "")
+        server_name = normalize_host(server_host)
         # ``lic1`` also matches ``lic1.example.com``.
-        is_short_form = one == other.partition(".")[0] or other == one.partition(".")[0]
-        is_local = server_host == host and _is_local(one) and not _is_local(other)
-        return one == other or is_short_form or is_local
+        is_short_form = (
+            url_name == server_name.partition(".")[0] or server_name == url_name.partition(".")[0]
+        )
+        is_via_loopback = (
+            server_host == host and _is_localhost(url_name) and not _is_localhost(server_name)
+        )
+        return url_name == server_name or is_short_form or is_via_loopback
 
-    found = [
-        url for url in urls if is_on(url, host) and not any(is_on(url, e) for e in other_hosts)
+    candidates = [
+        url
+        for url in urls
+        if matches(url, host) and not any(matches(url, other) for other in other_hosts)
     ]
-    return found[0] if len(found) == 1 else ""
+    return candidates[0] if len(candidates) == 1 else ""
 
 
-def _is_local(host: str) -> bool:
+def _is_localhost(host: str) -> bool:
     return host == "localhost" or is_loopback(host)
 
 
 class LocalEtcdMemberMonitor:
-    """Checks whether the etcd member on this machine works, and so counts towards etcd's quorum.
+    """Checks whether the local etcd member is contributing to etcd's quorum.
 
-    While it does not, etcd needs both other machines, and neither of them may be stopped.
+    If it is not, neither of the other machines can be stopped safely.
 
     Attributes:
-        url: The URL of this machine's etcd member; empty if etcd runs only on other machines.
-        counts: Whether the etcd member worked at the last `check`. When this machine has no etcd
-            member, there is nothing to check, and the value is always True.
+        url: The local member's URL, or empty if etcd runs only on other machines.
+        is_voting: The result of the last `check`. Always True if there is no local member.
     """
 
     def __init__(self, etcd: EtcdClient, url: str) -> None:
@@ -88,40 +91,33 @@ class LocalEtcdMemberMonitor:
         self.is_voting = not url
 
     async def check(self, etcd_cluster_id: str, *, is_etcd_available: bool) -> None:
-        """Test whether this machine's etcd member counts for etcd's quorum, and set ``counts``.
+        """Update ``is_voting`` by sending a linearizable read to the local etcd member.
 
-        The test is a read from that member alone. A member answers it only if it has caught up with
-        etcd's leader and has the right to vote.
-
-        Args:
-            cluster: The id of the etcd cluster that the triad uses. An answer with another id
-                counts as a failure.
-            does_etcd_work: False when etcd as a whole is down. A failure is then not this member's
-                fault, and leads to no warning about it.
+        The read succeeds only on a voting member that has caught up with the leader. A response
+        from a cluster other than ``etcd_cluster_id`` is treated as a failure.
         """
         etcd = self._etcd
         self._failing_since = min(self._failing_since, clock.elapsed_s())
-        answer = await etcd.call_member(
+        response = await etcd.call_member(
             self.url, "kv/range", etcd.key_range(LAST_WRITE_KEY), etcd.timeout_s
         )
         self.is_voting = (
-            not isinstance(answer, EtcdError) and get_cluster_id(answer) == etcd_cluster_id
+            not isinstance(response, EtcdError) and get_cluster_id(response) == etcd_cluster_id
         )
-        # While no member works, this one is not to blame.
+        # Do not warn about this member while the whole etcd cluster is down.
         if self.is_voting or not is_etcd_available:
             self._failing_since = NEVER
 
     @property
     def should_warn(self) -> bool:
-        """Whether this machine's etcd member has not worked for over 3 s, so a warning is due."""
+        """Whether the local etcd member has been failing long enough to warrant a warning."""
         return not self.is_voting and clock.elapsed_s() > self._failing_since + WARNING_DELAY_S
 
 
 class ReplicationLagMonitor:
-    """Notices that a server's replica of the seat table stays behind the table in etcd.
+    """Detects a replica that is persistently behind the seat table in etcd.
 
-    At a busy site a replica is always a few writes behind. So ``is_late`` becomes true only if the
-    replica still lacks a write that etcd had some seconds ago.
+    Under load, a replica is always a few writes behind, so lag is measured in time.
     """
 
     def __init__(self) -> None:
@@ -130,12 +126,12 @@ class ReplicationLagMonitor:
         self.is_lagging = False
 
     def update(self, replica: SeatTableLineage, latest: WriteId, max_lag_s: float) -> None:
-        """Set ``is_late`` if the replica lacks a write that etcd had over ``limit_s`` seconds ago.
+        """Set ``is_lagging`` if the replica takes over ``max_lag_s`` to receive a sampled write.
 
-        ``replica`` says which writes the replica has, and ``latest`` is etcd's last write now.
+        ``latest`` is etcd's last write, which becomes the next target once the replica catches up.
         """
         now = clock.elapsed_s()
-        # A write that a restored etcd has lost will never come, so a new term begins a new wait.
+        # Also start over in a new term, because an etcd restore may have lost the target write.
         if replica.contains(self._target_write) or latest.token != self._target_write.token:
             self._target_write = latest
             self._target_seen_at = now

@@ -1,8 +1,6 @@
-"""Which servers of a triad are running, and the conclusions that a server draws from that.
+"""The cluster state, and the quorum, roles and repair duties that follow from it. No I/O.
 
-A `ClusterState` tells whether there is a quorum, which role each server has, and which server must bring
-back seats that etcd has lost. This module does no I/O. `EtcdSession.read` makes a new `ClusterState` at
-each poll of etcd.
+`EtcdSession.read_cluster_state` builds a new `ClusterState` on each poll.
 """
 
 from __future__ import annotations
@@ -18,32 +16,28 @@ from palserver.triad.replication.lineage import SeatTableLineage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishedServerInfo:
-    """What a running server writes to etcd about itself, for the other two servers to read.
+    """The record that a running server publishes in etcd, like a Patroni member key.
 
-    The fields are stored as JSON that other releases read, so they must keep their names.
+    The field names are JSON keys that other releases read, and must not change.
 
     Attributes:
-        server: The server's id, such as ``27000@0a1b2c3d4e5f``: the port and host ID of its SERVER
-            line.
-        name: Its ``port@host``, with the port on which it really listens.
-        servers: The ids of the three servers in its license, in the order of the SERVER lines.
-        alphabetical: The same ids, sorted by host name.
-        primary_is_master: Whether its license has the keyword PRIMARY_IS_MASTER.
-        digests: Hashes of its settings, license and options file. The servers compare them, and
-            warn if they differ. They are computed as in release 0.3.0, which served fewer license
-            lines, so that a server of that release sees no false difference.
-        served_digests: Such hashes computed from all license lines that the server serves. Releases
-            up to 0.3.0 leave this empty.
-        history: The id of its usage history file.
+        server: The server ID: the port and host ID of its SERVER line, as in
+            ``27000@0a1b2c3d4e5f``.
+        name: Its ``port@host``, with the actual listening port.
+        servers: The three server IDs in its license, in SERVER line order.
+        alphabetical: The same IDs, sorted by host name.
+        primary_is_master: Whether its license specifies PRIMARY_IS_MASTER.
+        digests: Hashes of its settings, license and options file, for detecting mismatches. For
+            compatibility, they cover only the license lines that release 0.3.0 served.
+        served_digests: The same hashes over all served lines. Empty in releases up to 0.3.0.
+        history: The ID of its usage history file.
         is_ready: Whether it has loaded the current seat table.
-        has_vote: False while the etcd member on its machine does not count for etcd's quorum.
-            Releases up to 0.5.0 do not report this, and are taken as True.
-        brings: Normally empty. When etcd has lost data that the server's local copy still has, this
-            identifies the copy's last write, as ``[term, number of the write]``. No server grants
-            seats until such a copy has been written back to etcd.
-        awaits: The ids of servers that must join before a new triad elects its first master,
-            because they have granted seats before, for example as a single server. It is empty
-            after that election.
+        has_vote: Whether its etcd member is voting. Assumed for releases up to 0.5.0, which omit
+            it.
+        brings: The ``[term, write number]`` of its local copy's last write if etcd has lost that
+            write, and otherwise empty. No server grants seats until etcd has been repaired.
+        awaits: The IDs of servers that must join before the first election because they have
+            granted seats before, for example standalone. Empty after that election.
     """
 
     server: str
@@ -60,28 +54,26 @@ class PublishedServerInfo:
     awaits: list[str] = field(default_factory=list)
 
     def encode(self) -> bytes:
-        """Return the JSON that this server writes to etcd to tell the others about itself."""
+        """Serialize this record for etcd."""
         return json.dumps(asdict(self)).encode()
 
     @classmethod
     def decode(cls, value: bytes) -> PublishedServerInfo:
-        """Parse the JSON that a server has written to etcd about itself; ignore unknown fields."""
-        members = json.loads(value)
-        return cls(
-            **{each.name: members[each.name] for each in fields(cls) if each.name in members}
-        )
+        """Parse a record from etcd, ignoring unknown fields."""
+        data = json.loads(value)
+        return cls(**{spec.name: data[spec.name] for spec in fields(cls) if spec.name in data})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
-    """Which servers were running, and who was master, when one server last read etcd.
+    """One server's snapshot of the cluster, as read from etcd.
 
     Attributes:
-        own: This server.
-        others: The other running servers, by their ids.
-        master: The id of the server that has the master key; empty if none has.
-        joined: The ids of all servers that have ever run in this triad.
-        lineage: Which writes the seat table in etcd has.
+        local: This server.
+        other_servers: The other running servers, by ID.
+        master: The ID of the server that holds the master key, or empty.
+        ever_joined: The IDs of all servers that have ever run in this triad.
+        lineage: The write history of the seat table in etcd.
     """
 
     local: PublishedServerInfo
@@ -94,16 +86,15 @@ class ClusterState:
     def peers(self) -> list[PublishedServerInfo]:
         """The other running servers with which this server can form a quorum.
 
-        A server counts only if its license and this server's license name each other. For example,
-        a machine that was replaced may still run with the old license. The new license of the other
-        servers does not name it, so it has no peers and cannot serve.
+        Two servers are peers only if each one's license lists the other. A replaced machine that is
+        still running with the old license therefore has no peers, and cannot serve.
         """
-        named = [each for each in self.other_servers.values() if each.server in self.local.servers]
-        return [each for each in named if self.local.server in each.servers]
+        listed = [info for info in self.other_servers.values() if info.server in self.local.servers]
+        return [info for info in listed if self.local.server in info.servers]
 
     @property
     def missing_servers(self) -> list[str]:
-        """The ids of the other servers of this license that are down, or cut off from etcd."""
+        """The IDs of the servers in the license that are down or cannot reach etcd."""
         return [
             each
             for each in self.local.servers
@@ -112,12 +103,10 @@ class ClusterState:
 
     @property
     def required_for_bootstrap(self) -> list[str]:
-        """The ids of the servers that must join a new triad before it may elect its first master.
+        """The IDs of the servers that must join before a new triad can elect its first master.
 
-        When a site grows from one server to three, programs still hold seats from the old single
-        server. If the two new servers began without it, they would grant those seats a second time.
-        So the list has each server that has not joined and whose status has shown that it has been
-        master. The list is empty once the triad has had a master.
+        These are missing servers that any peer has found to be a previous master. After a migration
+        from one server to three, starting without the original would grant its held seats twice.
         """
         if self.lineage.last_write.token or self.repair_source:
             return []
@@ -126,38 +115,35 @@ class ClusterState:
 
     @property
     def is_excluded_by_license(self) -> bool:
-        """Whether other servers run, but none of them can form a quorum with this server.
+        """Whether other servers are running, but their licenses rule out a quorum with this one.
 
-        A quorum needs two servers whose licenses name each other. That fails when this server has
-        been replaced by another machine, or when it is new and the others still have the old
-        license.
+        Either this server was replaced, or it is new and they still have the old license.
         """
         return bool(self.other_servers) and not self.peers
 
     @property
     def has_order_mismatch(self) -> bool:
-        """Whether another server's license has the same SERVER lines in another order."""
-        own = self.local.servers
-        return any(each.servers != own and {*each.servers} == {*own} for each in self.peers)
+        """Whether a peer's license has the same SERVER lines in a different order."""
+        order = self.local.servers
+        return any(peer.servers != order and {*peer.servers} == {*order} for peer in self.peers)
 
     @property
     def has_access_key_mismatch(self) -> bool:
-        """Whether another server is master, and accepts other access keys than this server."""
+        """Whether another server is master and accepts different access keys."""
         master = self.other_servers.get(self.master)
         return master is not None and access_keys_differ(self.local.digests, master.digests)
 
     @property
     def role_order(self) -> list[str]:
-        """The ids of the primary, the secondary and the tertiary, in that order.
+        """The IDs of the primary, secondary and tertiary.
 
-        This is normally the order of the SERVER lines. If the servers' licenses have those lines in
-        different orders, two servers could each take the role of primary. In that case, all servers
-        sort the lines by host name.
+        Roles follow the SERVER line order. If the licenses disagree on it, all servers sort by host
+        name instead, so that only one considers itself the primary.
         """
         return self.local.alphabetical if self.has_order_mismatch else self.local.servers
 
     def get_role(self, server: str) -> Role | None:
-        """Return the role of the server with this id; None if this license does not name it."""
+        """Return the role for a server ID, or None if the local license does not list it."""
         return dict(zip(self.role_order, Role, strict=True)).get(server)
 
     @property
@@ -167,15 +153,11 @@ class ClusterState:
 
     @property
     def has_foreign_table(self) -> bool:
-        """Whether the seat table in etcd belongs to another triad.
+        """Whether the seat table belongs to another triad that uses the same etcd key prefix.
 
-        That happens when two triads are given the same key prefix in etcd. This server must then
-        neither serve from the table nor copy it. The table records the ids of the three servers
-        that use it, and normally counts as foreign if none of them is in this server's license.
+        Such a table must be neither served nor replicated. A table records its owners' server IDs,
+        and is normally foreign if the local license lists none of them.
         """
-        # A server's id includes its port, so a triad that has changed all three ports finds only
-        # unknown ids too. The table is still its own if one of its running servers has been the
-        # table's master, and no server with one of the recorded ids is running.
         meta = self.lineage.meta
         owners = {*meta.servers}
         if not owners or not owners.isdisjoint(self.local.servers):
@@ -185,22 +167,20 @@ class ClusterState:
 
     @property
     def repair_source(self) -> str:
-        """The id of the server that must write its local copy back to etcd; empty if none must.
+        """The ID of the server that must write its local copy back to etcd, or empty if none.
 
-        That is needed when etcd has lost writes, for example after a restore from a snapshot. The
-        server whose copy has the latest lost write does it. Nobody serves until then, since seats
-        that are in use would look free.
+        If etcd has lost writes, as after a restore, the server with the most recent copy repairs
+        it. No server may serve until then, because seats in use would appear free.
         """
-        copies = [(each.brings, each.server) for each in (self.local, *self.peers) if each.brings]
+        copies = [(info.brings, info.server) for info in (self.local, *self.peers) if info.brings]
         return max(copies)[1] if copies else ""
 
     @property
     def may_hold_master_key(self) -> bool:
-        """Whether this server may have the master key.
+        """Whether this server is eligible for the master key (the leader lock).
 
-        Normally the primary and the secondary may. When etcd has lost seats, for example after a
-        restore from a backup, one server writes them back from its local copy. During that time
-        only that server may have the master key, even if it is the tertiary.
+        Normally the primary and secondary are. After etcd has lost data, only the server that must
+        restore it is eligible, even if that is the tertiary.
         """
         if self.has_foreign_table or self.is_excluded_by_license:
             return False
@@ -212,8 +192,7 @@ class ClusterState:
     def is_primary_ready(self) -> bool:
         """Whether another server is the primary, is running, and has loaded the seat table.
 
-        That server must also regard itself as the primary. It may not, if its license has other
-        SERVER lines than this server's license.
+        It must also consider itself the primary, which it may not if its license differs.
         """
         primary = self.other_servers.get(self.role_order[0])
         if primary is None or not primary.is_ready:
@@ -222,10 +201,9 @@ class ClusterState:
 
     @property
     def should_fail_back(self) -> bool:
-        """Whether the license has PRIMARY_IS_MASTER, and the primary is ready to take over.
+        """Whether to hand over to the primary, as the PRIMARY_IS_MASTER license option requests.
 
-        The primary is ready when it runs, has loaded the seat table, and has a working etcd member
-        on its machine. On the primary itself, the result is False.
+        Always False on the primary itself.
         """
         # After a handover, the status shows one master and two standbys, so an administrator may
         # stop a standby. If the primary's etcd member did not work yet, only one member would be
@@ -235,23 +213,24 @@ class ClusterState:
 
     @property
     def is_master_member_down(self) -> bool:
-        """Whether another server is master, and its etcd member does not count for etcd's quorum.
+        """Whether another server is master, but its etcd member is not voting.
 
-        A server can become master before its own etcd member works, because it also reaches etcd
-        through the other two members. etcd then loses its quorum if either of those two stops.
+        A server can be elected through the other two members. Stopping either of them would then
+        cost etcd its quorum.
         """
         master = self.other_servers.get(self.master)
         return master is not None and not master.has_vote
 
     @property
     def needs_master_for_quorum(self) -> bool:
-        """Whether this server would have no quorum if the master stopped, although all three run.
+        """Whether this server would lose its quorum without the master, although all three run.
 
-        That happens while a license with a new SERVER line has reached only some servers, so that
-        this server and the other standby do not name each other in their licenses.
+        Two servers form a quorum only if their licenses list each other. While a license that
+        replaces a server is being rolled out, the two standbys may not.
         """
-        if any(each.server != self.master for each in self.peers):
+        if any(peer.server != self.master for peer in self.peers):
             return False
+        # The master is the only possible peer. Check whether its third server is running.
         master = self.other_servers.get(self.master)
         return master is not None and any(
             server != self.master and server in self.other_servers for server in master.servers
@@ -263,25 +242,25 @@ class ClusterState:
         return differing_parts(self.local.digests, other.digests)
 
     def mismatch_warnings(self) -> Iterator[str]:
-        """Yield a warning for each difference between this server's files and another server's."""
+        """Yield a warning for each configuration conflict with another running server."""
         if self.has_foreign_table:
-            yield "Another triad uses the same keys in etcd. Give this one its own --etcd-prefix."
+            yield "Another triad is using the same etcd keys. Give this one its own --etcd-prefix."
         elif self.is_excluded_by_license:
-            yield "The servers that run have licenses with other SERVER lines. This one waits."
+            yield "This server is waiting because the others' licenses have different SERVER lines."
         if self.has_order_mismatch:
             yield "License File SERVER line order mismatch. Using alphabetical order."
         for other in self.other_servers.values():
             if {*other.servers}.isdisjoint(self.local.servers):
                 if not (self.has_foreign_table or self.is_excluded_by_license):
-                    yield f"{other.name} of another triad needs its own --etcd-prefix."
+                    yield f"{other.name} belongs to another triad and needs its own --etcd-prefix."
             elif parts := self._compare_digests(other):
-                what = " and ".join(CONFIG_PARTS[part] for part in parts)
+                differences = " and ".join(CONFIG_PARTS[part] for part in parts)
                 yield (
-                    f"The files differ: {other.name} has {what}."
-                    " Copy the same files to all three servers, and run palserver reread."
+                    f"The files differ: {other.name} has {differences}."
+                    " Copy the same files to all three servers, and run `palserver reread`."
                 )
             if access_keys_differ(self.local.digests, other.digests):
                 yield (
                     f"The access keys differ on {other.name}. Start all three servers with"
-                    " --access-keys, copy the same file to each, and run palserver reread."
+                    " --access-keys, copy the same file to each, and run `palserver reread`."
                 )

@@ -1,16 +1,16 @@
-"""Keep a triad from electing a master while one of its machines runs as a single server. No I/O.
+"""Block a triad's elections while one of its machines is serving standalone. No I/O.
 
-A *lone server* is named in the triad's license, but runs with a license for one server and grants
-the same seats. Example:
+Such a machine is listed in the triad's license, but grants the same seats under a single-server
+license. For example:
 
-1. lic2 is restarted with a license for one server. It holds back, since lic1 and lic3 serve.
-2. lic1 and lic3 are stopped. lic2 begins, and grants and lends seats.
-3. lic1 and lic3 start again. Their seat table lacks those seats, so a master would grant them a
-   second time. It would not help if lic2 held back now, since its seats stay valid.
+1. lic2 restarts with a single-server license. It waits, because lic1 and lic3 are serving.
+2. lic1 and lic3 stop. lic2 starts serving, and clients check out and borrow seats.
+3. lic1 and lic3 restart. Their table is missing those seats, so a master would grant them again.
+   Suspending lic2 would not help, because its seats remain valid.
 
-So the triad holds back for as long as lic2 serves. The triad and a single server never both wait
-for each other: a single server that holds back grants nothing, and so does not count as a lone
-server. Neither does an unrelated server that has taken over the address of a dead member.
+The triad therefore waits for as long as lic2 serves. This cannot deadlock, because a standalone
+server that is itself waiting grants nothing and is ignored. So is an unrelated server that has
+taken over a failed machine's address.
 """
 
 from __future__ import annotations
@@ -24,28 +24,30 @@ from palserver.model.timing import NEVER
 
 
 def is_unrelated_server(other: ServerStatus, line: ServerLine, cluster_id: str) -> bool:
-    """Whether the server at the address of a triad's SERVER ``line`` is provably another server.
+    """Whether the server responding at a SERVER line's address is provably a different machine.
 
-    ``cluster`` is the triad's cluster ID; empty if it has none yet. A different ID is not enough,
-    because a member that starts alone with an empty state folder also gets a new one.
+    A different cluster ID is not enough, because the same machine gets a new one if it starts with
+    an empty state directory. The public key or host ID must differ too. ``cluster_id`` is empty if
+    the triad has none yet.
     """
     if not cluster_id or other.cluster == cluster_id:
         return False
     if line.key and other.key and line.key != other.key:
         return True
-    found = other.hostid.lower().split()
-    if not found or "any" in found or "*" in other.hostid:
+    host_ids = other.hostid.lower().split()
+    # A missing or wildcard host ID proves nothing.
+    if not host_ids or "any" in host_ids or "*" in other.hostid:
         return False
-    return not is_hostid_of(line.hostid, found)
+    return not is_hostid_of(line.hostid, host_ids)
 
 
 def find_blocking_standalone_servers(
     peers: Sequence[ServerStatus], features: Collection[str]
 ) -> list[str]:
-    """Return the names of the lone servers for which a stopped server would wait after its start.
+    """Return the names of the standalone servers that would block this triad's election.
 
-    ``partners`` has the status replies of the other two machines, and ``features`` are the features
-    of the triad's license.
+    To prevent split-brain, a triad elects no master while one of its machines serves any of the
+    same ``features`` standalone. This predicts that wait for a server that is not running yet.
     """
     # A triad that already has a master goes on serving.
     if any(len(each.triad) > 1 and each.master for each in peers):
@@ -55,11 +57,10 @@ def find_blocking_standalone_servers(
 
 
 class StandaloneServerTracker:
-    """Tracks the machines of a triad that run as single servers and grant the triad's seats.
+    """Tracks the machines of a triad that are granting its seats as standalone servers.
 
     Attributes:
-        names: The ``port@host`` of each such machine, by its server id. While there is one, the
-            triad elects no master.
+        servers: Their ``port@host`` by server ID. The triad elects no master unless this is empty.
     """
 
     def __init__(self) -> None:
@@ -67,10 +68,10 @@ class StandaloneServerTracker:
         self._missing_since: dict[str, float] = {}
 
     def update(self, serving: Mapping[str, str], now: float) -> None:
-        """Record which machines of the triad have just been found running as single servers.
+        """Record the servers that the latest probe found serving standalone.
 
-        ``serving`` maps the id of each to its ``port@host``. A machine that was recorded earlier
-        and is missing from ``serving`` stays recorded for 10 s, since it may only be restarting.
+        ``serving`` maps server IDs to ``port@host``. A server that has disappeared is kept for a
+        grace period, since it may only be restarting.
         """
         self._missing_since = {
             server: min(self._missing_since.get(server, NEVER), now)
@@ -78,14 +79,10 @@ class StandaloneServerTracker:
             if server not in serving
         }
         recent = [
-            each for each, since in self._missing_since.items() if now < since + RESTART_GRACE_S
+            server for server, since in self._missing_since.items() if now < since + RESTART_GRACE_S
         ]
         self.servers = {server: self.servers[server] for server in recent} | {**serving}
 
     def discard(self, server: str) -> None:
-        """Stop counting the machine with the id ``server`` as a single server, without any delay.
-
-        This is for a machine whose status shows that it runs with a license for three servers
-        again.
-        """
+        """Remove a server without a grace period, because it has a triad license again."""
         self.servers.pop(server, None)

@@ -1,1 +1,7 @@
-"""Warnings about missing servers, clock skew and rollbacks."""
+"""Alerts about the state of a triad.
+
+Modules:
+    alerts          messages about missing servers, blocked elections and data loss
+    clock_exchange  sharing clock readings to detect skew
+    rollback        detecting that all three machines were reverted to snapshots
+"""

@@ -1,7 +1,7 @@
-"""Warnings for a triad's status about missing servers, and about seats that may be uncounted.
+"""Status warnings about missing servers and uncounted seats. No I/O.
 
-Seats can be in use without being counted after etcd has lost data, or while a single server grants
-the same seats as the triad. This module does no I/O.
+Seats can be in use but uncounted after etcd has lost data, or while a standalone server grants the
+same seats as the triad.
 """
 
 from __future__ import annotations
@@ -15,47 +15,39 @@ from palserver.triad.election.roster import ClusterState
 from palserver.triad.replication.lineage import SeatTableMetadata
 
 ALERT_RETENTION_S = 24 * HOUR_S
-"""How long the status keeps warning of a past incident, such as a loss of data in etcd."""
+"""How long the status keeps reporting a past incident, such as data loss in etcd."""
 
-_JOIN_ADVICE = "Start it with the license for three and its old state folder."
-_START_ADVICE = "Start it: two servers must run."
+_JOIN_ADVICE = "Start that server with the triad license and its existing state directory."
+_START_ADVICE = "Start that server. At least two servers must be running."
 _REJOIN_ADVICE = (
-    "It grants no seat while this triad serves. Put the license for three back there, and restart"
-    " it. If that server is to serve alone, run `palserver service --uninstall` on the other"
-    " machines."
+    "That server will not grant seats while this triad is serving. Reinstall the triad license on"
+    " it and restart it. To run it standalone instead, run `palserver service --uninstall` on the"
+    " other machines."
 )
 
 
 def data_loss_alerts(
     cluster: ClusterState, meta: SeatTableMetadata, wall_s: float
 ) -> Iterator[str]:
-    """Yield warnings for the status that etcd has lost seats, as after a restore from a backup.
-
-    One warning shows while a server writes the seats back to etcd from its local copy. Another
-    shows for a day after that. ``meta`` has the time of the writing, and ``wall_s`` is the present
-    time.
-    """
+    """Yield warnings while lost etcd data is being recovered, and for a day afterward."""
     if cluster.repair_source:
-        yield "etcd lacks seats: it is new or restored. A server is writing its copy."
+        yield "etcd is new or was restored. A server is recovering the seats from its local copy."
     if wall_s < meta.repaired_s + ALERT_RETENTION_S:
         yield (
-            "etcd was restored from a snapshot, or has lost data. At"
-            f" {format_utc(meta.repaired_s)} the seats were brought back from a server's"
-            " copy. Seats that were granted while that server was away are not counted."
+            "etcd was restored from a snapshot or has lost data. The seats were recovered from a"
+            f" server's local copy at {format_utc(meta.repaired_s)}. Seats granted while that"
+            " server was offline are not counted."
         )
 
 
 def explain_blocked_election(
     cluster: ClusterState, names: Mapping[str, str], prober: MissingServerProber
 ) -> str:
-    """Return a message that the triad elects no master because it waits for one of its servers.
+    """Explain which server is blocking the election, or return an empty string if none is.
 
-    The triad waits in two cases, so that no seat is granted twice. A new triad waits until the
-    site's old single server has joined it with its held seats. And any triad waits while one of its
-    three machines grants the same seats as a single server.
-
-    The message names that server; ``names`` has the ``port@host`` of each server id. The result is
-    empty if the triad waits for no server.
+    To avoid granting seats twice, a new triad waits for the original standalone server to join, and
+    any triad waits while one of its machines is serving standalone. ``names`` maps server IDs to
+    ``port@host``.
     """
     if not cluster.required_for_bootstrap:
         lone = [names[each] for each in prober.standalone_tracker.servers]
@@ -75,13 +67,13 @@ def explain_blocked_election(
 
 
 def explain_standalone_conflict(names: Sequence[str]) -> str:
-    """Say why a triad grants no seat while these machines serve alone; empty if there are none."""
+    """Explain that the named standalone servers block the triad. Empty if there are none."""
     if not names:
         return ""
     return (
-        f"{' and '.join(names)} runs as a single server, and serves the seats of this triad. The"
-        f" triad grants none meanwhile, since each would be granted twice. {_JOIN_ADVICE} The triad"
-        " then goes on with its held and borrowed seats. If that server is to stay alone, run"
+        f"{' and '.join(names)} is running as a single server with this triad's seats. The triad"
+        f" is suspended to avoid granting them twice. {_JOIN_ADVICE} The triad will then resume and"
+        " keep its held and borrowed seats. To keep that server standalone, run"
         " `palserver service --uninstall` on the other machines."
     )
 
@@ -98,10 +90,9 @@ def describe_missing_server(server: str, prober: MissingServerProber) -> str:
 def membership_alerts(
     cluster: ClusterState, names: Mapping[str, str], prober: MissingServerProber, wall_s: float
 ) -> Iterator[str]:
-    """Yield warnings about servers of the triad that are down or have never joined it.
+    """Yield status warnings about missing servers, and about current or recent split-brain.
 
-    It also warns if a single server grants, or has recently granted, the same seats as the triad.
-    ``names`` has the ``port@host`` of each server id.
+    ``names`` maps server IDs to ``port@host``.
     """
     if cause := explain_blocked_election(cluster, names, prober):
         yield cause

@@ -1,9 +1,7 @@
-"""The servers of a triad tell each other the time through etcd, so that a wrong clock is noticed.
+"""Exchange clock readings through etcd, so that `ClockJumpMonitor` can detect a wrong clock.
 
-A time that is found in etcd may have been written long ago, and would then look like a slow clock.
-So a server uses only a time that was written since its own previous read of etcd. When a server
-starts, the others write their times again, so that it gets fresh ones. `ClockTrust` compares the
-times.
+An old timestamp would look like a slow clock, so a server uses only those written since its
+previous read. When a server starts, its peers publish again to give it fresh ones.
 """
 
 from __future__ import annotations
@@ -21,24 +19,19 @@ CLOCKS_PREFIX = LIVE_PREFIX + "clocks/"
 FORMAT_VERSION = 1
 
 TOLERANCE_S = 15.0
-"""The error, in seconds, that is tolerated in the clock times which the servers exchange.
-
-A server ignores another server's time if it may have been written longer ago than this. When its
-own clock jumps by more than this, it publishes its time again at once.
-"""
+"""The maximum age of a usable timestamp. A larger local clock jump is published immediately."""
 
 PUBLISH_INTERVAL_S = 300.0
 
 
 class PeerClockExchange:
-    """Publishes this server's clock in etcd, and reads the clocks of the other servers.
+    """Publishes this server's clock in etcd, and reads its peers' clocks.
 
-    The servers compare these times to notice a wrong clock. Servers of release 0.2 publish none.
+    Release 0.2 does not publish its clock.
 
     Attributes:
-        own: This server's clock reading, which is to be published. It is None until `TriadNode` has
-            first read the clock.
-        seen: The clock reading of each running server, by server id.
+        local_offsets: The reading to publish, or None until `TriadNode` first reads the clock.
+        offsets_by_server: The reading of each running server, by server ID.
     """
 
     def __init__(self, etcd: EtcdClient, session: EtcdSession) -> None:
@@ -53,25 +46,24 @@ class PeerClockExchange:
         self._leases_at_last_publish: set[int] = set()
 
     def update_offsets(self, read_started_at: float) -> None:
-        """Copy the clock times that the servers have published in etcd into the attribute ``seen``.
+        """Update each server's offset from the local monotonic clock, after a read from etcd.
 
-        This runs after each read of etcd. A time that was already in etcd at the previous read is
-        skipped: it may be minutes old, and its server's clock would seem to be slow.
-
-        ``asked_at`` is when the present read began. If the next read ends over 15 s after that, the
-        times that it finds may be too old as well, and are skipped.
+        An old timestamp would look like a slow clock. One is therefore used only if it was written
+        since the previous read, and that read was recent.
         """
         now = clock.elapsed_s()
         entries = self._session.entries
-        told = {
-            k.removeprefix(CLOCKS_PREFIX): e
-            for k, e in entries.items()
-            if k.startswith(CLOCKS_PREFIX)
+        published = {
+            key.removeprefix(CLOCKS_PREFIX): entry
+            for key, entry in entries.items()
+            if key.startswith(CLOCKS_PREFIX)
         }
         self.offsets_by_server = {
-            server: each for server, each in self.offsets_by_server.items() if server in told
+            server: offsets
+            for server, offsets in self.offsets_by_server.items()
+            if server in published
         }
-        for server, entry in told.items():
+        for server, entry in published.items():
             # A time is new if it was written since the last read, and that read was recent. A
             # changed value would not show that: a restored snapshot brings an old value back.
             if (
@@ -87,34 +79,33 @@ class PeerClockExchange:
         self._last_read_started_at = read_started_at
 
     async def publish_if_due(self, server: str) -> None:
-        """Write this server's time to etcd, under its id ``server``, if that is due.
+        """Publish this server's time in etcd, so that its peers can detect clock skew.
 
-        It is due when this machine's clock has jumped, when another server has started, and every
-        five minutes. Raises EtcdError.
+        Publishes periodically, after a clock jump, and when a server starts. Raises EtcdError.
         """
-        own = self.local_offsets
+        offsets = self.local_offsets
         now = clock.elapsed_s()
         session = self._session
         leases = {
-            each.lease for key, each in session.entries.items() if key.startswith(SERVERS_PREFIX)
+            entry.lease for key, entry in session.entries.items() if key.startswith(SERVERS_PREFIX)
         }
-        if own is None or session.has_duplicate_server or not session.lease_id:
+        if offsets is None or session.has_duplicate_server or not session.lease_id:
             return
         has_moved = any(
-            abs(a - b) > TOLERANCE_S for a, b in zip(own, self._published_offsets, strict=True)
+            abs(a - b) > TOLERANCE_S for a, b in zip(offsets, self._published_offsets, strict=True)
         )
         if (
             has_moved
             or leases - self._leases_at_last_publish
             or now >= self._published_at + PUBLISH_INTERVAL_S
         ):
-            times = {name: epoch_s + now for name, epoch_s in own._asdict().items()}
+            times = {name: offset_s + now for name, offset_s in offsets._asdict().items()}
             value = json.dumps({"version": FORMAT_VERSION, **times}).encode()
             await self._etcd.transact(
                 [self._etcd.put_op(CLOCKS_PREFIX + server, value, session.lease_id)]
             )
-            # A write that was slow has told a time that is long past.
+            # After a slow write, the timestamp is already stale, so let the next call retry.
             if clock.elapsed_s() - now <= TOLERANCE_S:
-                self._published_offsets = own
+                self._published_offsets = offsets
                 self._published_at = now
                 self._leases_at_last_publish = leases

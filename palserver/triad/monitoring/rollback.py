@@ -1,12 +1,11 @@
-"""Notice that all three machines of a triad were rolled back to an earlier state. No I/O.
+"""Detect that all three machines were reverted to disk snapshots. No I/O.
 
-That happens when virtual machines are reset to snapshots of their disks. etcd and all local copies
-of the seat table then agree on an old term, so no server sees a fault. But running programs
-remember a higher term. They refuse the master as outdated: for ten seconds
-(`palclient.core.rollback`), or indefinitely if they are older than 0.7.0.
+After such a rollback, etcd and all local copies agree on an old term, so the servers see nothing
+wrong. Running clients remember a higher term, and reject the master as stale for ten seconds
+(`palclient.core.rollback`), or indefinitely before release 0.7.0.
 
-Their requests reveal that in two ways. A program that saw the last master fail names that master's
-term in the header ``After-Term``. Any other program sends the same renewal again and again.
+Their requests reveal this. A client that saw the last master fail sends that master's term in the
+``After-Term`` header. Any other client keeps retrying the same renewal.
 """
 
 from __future__ import annotations
@@ -22,30 +21,23 @@ from palserver.triad.replication.lineage import SeatTableLineage
 
 RETRY_THRESHOLD = 8
 WINDOW_S = 15.0
-"""A program that sends one renewal `RETRY_THRESHOLD` times within this time is refusing the master.
-
-If it accepted the master's answer, it would not send that renewal again.
-"""
+"""A client that sends a renewal `RETRY_THRESHOLD` times in this window rejects the master."""
 
 MAX_TRACKED_CHECKOUTS = 20_000
 
 _ROLLBACK_WARNING = (
-    "Running programs refuse the master as outdated, or did so in the last day. That happens after"
-    " all three machines were reset to snapshots. Clients from 0.7.0 on recover automatically,"
-    " except behind a load balancer. For the others, stop all three servers, delete the folder etcd"
-    " in each state folder (with --etcd: the triad's keys), and start them again."
+    "Clients have rejected the master as outdated within the last day. This happens when all three"
+    " machines are reverted to snapshots. Clients running 0.7.0 or later recover automatically,"
+    " except behind a load balancer. For other clients, stop all three servers, delete the etcd"
+    " subdirectory of each state directory (or, with --etcd, the triad's keys), and restart them."
 )
 
 
 class SnapshotRollbackDetector:
-    """Notices from clients' requests that all three servers were rolled back to an earlier state.
+    """Infers from client requests that the triad was rolled back, and provides a warning.
 
-    When the three virtual machines are reset to snapshots of their disks, the triad goes on with an
-    old term. Running programs have seen a higher term, so they ignore the master's answers and keep
-    asking. This class looks for such requests, and provides a warning for the status.
-
-    ``copied`` describes the server's local copy of the seat table at startup. The detector reports
-    nothing while the triad has another cluster id than that copy.
+    ``local_lineage`` describes the local copy at startup. Requests are ignored while the triad's
+    cluster ID differs from that copy's.
     """
 
     def __init__(self, local_lineage: SeatTableLineage) -> None:
@@ -57,12 +49,10 @@ class SnapshotRollbackDetector:
     def inspect_request(
         self, call: ClientCall, lineage: SeatTableLineage, *, is_master: bool
     ) -> None:
-        """Check whether a client's request shows that the client refuses the master as outdated.
+        """Check a request for signs that the servers were rolled back to an earlier term.
 
-        It is called for the requests of clients that search for a master although one is serving.
-        There are two signs: the client names a higher term than the triad's present one, or it
-        sends the same renewal again and again. ``lineage`` has the present term, and ``is_master``
-        says whether this server is the master.
+        Called for clients that are searching for a master although one is serving. After a
+        rollback, they either report a term above the current one or keep retrying one renewal.
         """
         # The clients of an earlier triad or single server name its terms until they know this one.
         if (
@@ -89,6 +79,6 @@ class SnapshotRollbackDetector:
                     self._detected_at = now
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning if, within the last day, a client has refused the master as outdated."""
+        """Yield a warning if a client has rejected the master as stale within the last day."""
         if clock.elapsed_s() < self._detected_at + ALERT_RETENTION_S:
             yield _ROLLBACK_WARNING

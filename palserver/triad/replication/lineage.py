@@ -1,12 +1,11 @@
-"""Tell which writes a seat table has, so that a server notices when etcd has lost some.
+"""Track which writes a seat table contains, to detect data loss in etcd.
 
-etcd loses writes when it is restored from a snapshot. Its revision numbers do not reveal that,
-because the restored etcd uses the same numbers again for new writes. So each write to the seat
-table stores an id of its own (`WriteId`), and each election records the last write of the previous
-term (`SeatTableMetadata`). The class `SeatTableLineage` holds both.
+Revisions cannot reveal a restore from a snapshot, because the restored etcd reuses them. Instead,
+each write stores a unique `WriteId`, and each election records the previous term's last write in
+`SeatTableMetadata`, much like a PostgreSQL timeline history. `SeatTableLineage` combines the two.
 
-Other releases read these values from etcd. So the field names of `SeatTableMetadata` and the order of the
-fields of `WriteId` must not change.
+Other releases read these values, so the field names of `SeatTableMetadata` and the field order of
+`WriteId` must not change.
 """
 
 from __future__ import annotations
@@ -24,34 +23,31 @@ TABLE_PREFIX = "table/"
 """The prefix of the etcd keys that hold the seat table."""
 
 LAST_WRITE_KEY = TABLE_PREFIX + "mark"
-"""The key in etcd with the `WriteId` of the last write to the table. Each write replaces it."""
+"""Contains the `WriteId` of the table's last write."""
 
 META_KEY = TABLE_PREFIX + "meta"
 WRITE_SIZE_KEY = TABLE_PREFIX + "size"
-"""The etcd key that says how many other keys the master's last write of seats has changed.
+"""Contains the number of other keys in the master's last write of seats.
 
-A standby compares this number with the changes that it has received, and so notices when etcd has
-reported only a part of a write. Release 0.2 does not write this key.
+Standbys use it to detect a partially delivered write. Release 0.2 does not set it.
 """
 
 MAX_HISTORY_TERMS = 100
-"""How many earlier terms, and how many earlier masters, a seat table remembers."""
+"""How many previous terms, and previous masters, the metadata retains."""
 
 DEFAULT_CREATION_TIME_S = 1_767_225_600.0
-"""The start of 2026, which is assumed as a seat table's creation time if it records none."""
+"""The start of 2026, used for tables that have no creation time."""
 
 
 class WriteId(NamedTuple):
-    """Identifies one write to the seat table. ``WriteId()`` means that nothing was written yet.
+    """Identifies a write to the seat table. ``WriteId()`` means that there has been none.
 
     Attributes:
-        term: The number of the term in which it was written.
-        writes: The number of the write within its term. Write 0 records the master's election.
-        token: The election token of that term.
-        op: The master numbers its decisions, such as grants and returns. This is the number of the
-            last decision that the write stores.
-        is_repair: Whether the write brings back seats that etcd had lost, from a server's local
-            copy. A standby that sees such a write loads the whole table again.
+        term: The term number.
+        writes: The write's sequence number within the term. Write 0 is the election.
+        token: The term's election token.
+        op: The sequence number of the last operation in the write, such as a grant or check-in.
+        is_repair: Whether the write restores lost seats, which makes standbys reload the table.
     """
 
     term: int = 0
@@ -61,32 +57,26 @@ class WriteId(NamedTuple):
     is_repair: bool = False
 
     def encode(self) -> bytes | None:
-        """Return this id as it is stored in etcd; None for a table without any write."""
+        """Serialize this ID for etcd, or return None if there has been no write."""
         return json.dumps(self).encode() if self.token else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeatTableMetadata:
-    """Facts about a seat table as a whole, which are stored in etcd beside the seats.
+    """Table-wide metadata, which changes only on an election or a repair.
 
-    They change only when a master is elected, or when a server writes its local copy back to etcd.
-    Times are seconds since 1970.
+    Times are Unix timestamps.
 
     Attributes:
-        cluster: The cluster id, by which clients tell this triad from another one.
-        founded_s: When the cluster id was made. When the seats of two tables are combined, the
-            result keeps the older cluster id.
-        history: The last write of each earlier term. It maps the term's election token to the
-            term's number and the number of that write.
-        forgotten: The highest term that was dropped from ``history``, which keeps only 100 terms.
-        servers: The ids of the servers in the last master's license. It is empty if the table comes
-            from a single server.
-        repaired_s: When a server last brought back seats that etcd had lost.
-        merged_s: When the table of a single server was last added to the table of a triad.
-        masters: The servers that have been master, so that a report can warn when the usage history
-            of one of them is missing. It maps the id of a server's history file to the server's
-            name and the time at which it stopped being master. That time is 0 for the latest
-            master.
+        cluster: The cluster ID, by which clients recognize this triad.
+        founded_s: When the cluster ID was created. A merge of two tables keeps the older ID.
+        history: ``[term, last write number]`` for each previous term, by election token.
+        forgotten: The highest term that has been pruned from ``history``.
+        servers: The server IDs in the last master's license. Empty for a standalone server's table.
+        repaired_s: When lost seats were last restored to etcd.
+        merged_s: When a standalone server's table was last merged into a triad's.
+        masters: ``(name, end time)`` for each master, by the ID of its usage history file. The
+            latest master's end time is 0. Reports use this to warn about missing history.
     """
 
     schema: int = SCHEMA_VERSION
@@ -101,55 +91,52 @@ class SeatTableMetadata:
 
 
 class SeatTableLineage(NamedTuple):
-    """Which writes a seat table has: its last write, and the last write of each earlier term."""
+    """A seat table's write history: its last write, and the last write of each previous term."""
 
     last_write: WriteId = WriteId()
     meta: SeatTableMetadata = SeatTableMetadata()
 
     def with_changes(self, rows: Mapping[str, bytes | None]) -> SeatTableLineage:
-        """Return a copy of this `SeatTableLineage`, brought up to date with changes from etcd.
+        """Return a copy updated with the last write ID and metadata in ``rows``, where present.
 
-        ``rows`` maps the changed etcd keys to their new values. Only two etcd keys matter: the id
-        of the seat table's last write, and its `SeatTableMetadata`. If ``rows`` lacks one of them, the old
-        value is kept. Raises ValueError or TypeError for a value that this release cannot read.
+        ``rows`` maps changed etcd keys to their values. Raises ValueError or TypeError for a value
+        that this release cannot parse.
         """
         write_id, meta = self
         if value := rows.get(META_KEY):
-            members = dict(json.loads(value))
-            if members.get("schema") != SCHEMA_VERSION:
+            fields = dict(json.loads(value))
+            if fields.get("schema") != SCHEMA_VERSION:
                 raise ValueError(
-                    f"schema {members.get('schema')}; this version reads {SCHEMA_VERSION}"
+                    f"unsupported schema {fields.get('schema')}; expected {SCHEMA_VERSION}"
                 )
-            meta = SeatTableMetadata(**members)
+            meta = SeatTableMetadata(**fields)
         if value := rows.get(LAST_WRITE_KEY):
             write_id = WriteId(*json.loads(value))
         return SeatTableLineage(write_id, meta)
 
     def to_rows(self) -> dict[str, bytes | None]:
-        """Return the etcd keys and values that store the table's last write and its `SeatTableMetadata`."""
+        """Serialize the last write ID and the metadata as etcd keys and values."""
         return {
             LAST_WRITE_KEY: self.last_write.encode(),
             META_KEY: json.dumps(asdict(self.meta)).encode(),
         }
 
     def contains(self, write_id: WriteId) -> bool:
-        """Whether the seat table has the write with this id.
+        """Whether this table includes the given write. Used to detect data loss in etcd.
 
-        This is how a server notices that etcd has lost data. For example, etcd's table says that
-        term 4 has ended with write 17, but the server's local copy has write 18 of term 4.
-
-        A table remembers only its last 100 terms. For a write from an older term, the result is
-        True. Otherwise a server that was off for months would conclude that etcd has lost data, and
-        would write its outdated seats back to etcd.
+        Writes from terms that were pruned from the history are assumed to be included. Otherwise, a
+        server that was offline for months would conclude that etcd had lost data, and would write
+        its stale seats back.
         """
         if not write_id.token or write_id.term <= self.meta.forgotten:
             return True
         return self._last_write_by_term().get(write_id.token, [0, -1])[1] >= write_id.writes
 
     def directly_follows(self, previous: SeatTableLineage) -> bool:
-        """Whether this table is exactly one write ahead of the table ``last``.
+        """Whether this table is exactly one write ahead of ``previous``, so that none was missed.
 
-        Write 17 of term 4 is followed by write 18 of term 4, or by the election of term 5.
+        For example, write 17 of term 4 is followed by either write 18 of term 4, or write 0 of term
+        5, which is the election.
         """
         write_id = self.last_write
         before = previous.last_write
@@ -164,14 +151,11 @@ class SeatTableLineage(NamedTuple):
         return is_next and bool(has_meta)
 
     def term_after_restore(self, wall_s: float) -> int:
-        """Return the number for the next term, after etcd was restored from a backup.
+        """Return a safe number for the next term after etcd was restored from a backup.
 
-        Clients ignore a master whose term is lower than one that they have seen, and they may have
-        seen terms that the backup lacks. So the result is at least 1,000 above this seat table's
-        last term.
-
-        The result also grows with the present time ``wall_s``, so that a second restore of the same
-        backup does not repeat the term of the first restore.
+        Clients ignore a master whose term is lower than one they have seen, and they may have seen
+        terms newer than the backup, so skip well ahead. The result also grows with the current
+        time, so that restoring the same backup twice does not reuse a term.
         """
         by_clock = (
             int(wall_s - (self.meta.founded_s or DEFAULT_CREATION_TIME_S)) // SECONDS_PER_TERM
@@ -181,22 +165,17 @@ class SeatTableLineage(NamedTuple):
     def with_new_term(
         self, term: int, servers: list[str], wall_s: float, local_meta: SeatTableMetadata
     ) -> SeatTableLineage:
-        """Return the `SeatTableLineage` that a server writes to etcd to become master of the new ``term``.
+        """Return the write ID and metadata that a candidate stores in etcd to start ``term``.
 
-        Args:
-            term: The number of the new term, which gets a new election token.
-            servers: The ids of the three servers in this server's license.
-            wall_s: The present time.
-            copied: The `SeatTableMetadata` of this server's local copy of the seat table. It is used only
-                if etcd has no cluster id yet. The result then takes the copy's cluster id, so that
-                clients recognize the triad and keep their seats.
+        The previous term is added to the bounded history, and the new one gets a random election
+        token. ``servers`` are the server IDs in the candidate's license.
         """
         terms = sorted(self._last_write_by_term().items(), key=lambda item: item[1])
-        dropped = [each for _, (each, _) in terms[:-MAX_HISTORY_TERMS]]
+        pruned_terms = [number for _, (number, _) in terms[:-MAX_HISTORY_TERMS]]
         meta = replace(
             self.meta,
             history=dict(terms[-MAX_HISTORY_TERMS:]),
-            forgotten=max([self.meta.forgotten, *dropped]),
+            forgotten=max([self.meta.forgotten, *pruned_terms]),
             servers=servers,
         )
         if not meta.cluster:
@@ -209,10 +188,9 @@ class SeatTableLineage(NamedTuple):
         return SeatTableLineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
     def with_master(self, history_id: str, name: str, wall_s: float) -> SeatTableLineage:
-        """Return a new `SeatTableLineage` that records the server ``name`` as master from ``wall_s`` on.
+        """Return a copy that records ``name`` as the current master, starting at ``wall_s``.
 
-        ``history`` is the id of that server's usage history. With this record, ``palserver report``
-        can warn when the history of a former master is missing.
+        ``history_id`` identifies its usage history file, so that reports can warn if it is missing.
         """
         masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
         ended = {
@@ -221,22 +199,21 @@ class SeatTableLineage(NamedTuple):
         return self._replace(meta=replace(self.meta, masters=ended | {history_id: (name, 0.0)}))
 
     def merge_metadata(self, other: SeatTableLineage, wall_s: float) -> SeatTableMetadata:
-        """Return the `SeatTableMetadata` to store in etcd after a local copy was written back to etcd.
+        """Merge etcd's metadata (``self``) with that of a local copy that was written back to it.
 
-        ``self`` describes etcd's seat table, and ``other`` the local copy. The result lists the
-        terms and the former masters of both, and has the older of their two cluster ids. ``wall_s``
-        is the present time, which is recorded for the warnings in the status.
+        The result has the terms and masters of both, and the older cluster ID. The time of any data
+        loss or split-brain is recorded as ``wall_s``, for status warnings.
         """
         history = dict(self.meta.history)
-        for token, end in SeatTableLineage._last_write_by_term(other).items():
-            history[token] = max(end, history.get(token, end))
+        for token, last_write in SeatTableLineage._last_write_by_term(other).items():
+            history[token] = max(last_write, history.get(token, last_write))
         both = [*self.meta.masters.items(), *other.meta.masters.items()]
         masters = dict(sorted(both, key=lambda item: item[1][1] or wall_s))
         older = min(self.meta, other.meta, key=lambda meta: meta.founded_s)
-        # The table of a single server was never in etcd, so nothing was lost.
-        was_lost = bool(other.meta.servers)
-        # A single server has joined a triad that had begun without it: both have granted seats.
-        is_late = not was_lost and self.meta.cluster != other.meta.cluster
+        # A standalone server's table was never in etcd, so importing it is not data loss.
+        was_data_lost = bool(other.meta.servers)
+        # But if the triad started without that server, both have granted seats independently.
+        was_split_brain = not was_data_lost and self.meta.cluster != other.meta.cluster
         return replace(
             self.meta,
             cluster=older.cluster,
@@ -244,16 +221,12 @@ class SeatTableLineage(NamedTuple):
             history=history,
             masters=masters,
             forgotten=max(self.meta.forgotten, other.meta.forgotten),
-            repaired_s=wall_s if was_lost else self.meta.repaired_s,
-            merged_s=wall_s if is_late else max(self.meta.merged_s, other.meta.merged_s),
+            repaired_s=wall_s if was_data_lost else self.meta.repaired_s,
+            merged_s=wall_s if was_split_brain else max(self.meta.merged_s, other.meta.merged_s),
         )
 
     def _last_write_by_term(self) -> dict[str, list[int]]:
-        """Return the last write of each term, including the present term.
-
-        The result maps a term's election token to the term's number and the number of that write.
-        For example, ``{"a1b2": [4, 17]}`` says that the last write of term 4 is write 17.
-        """
+        """Return ``[term, last write number]`` by election token, including the current term."""
         last = (
             {self.last_write.token: [self.last_write.term, self.last_write.writes]}
             if self.last_write.token

@@ -1,7 +1,6 @@
-"""Keep the held seats when a single server becomes part of a triad, or the other way round.
+"""Preserve held seats when a standalone server joins a triad, or the reverse.
 
-The two kinds of server store their seats in different files of the state folder. This module moves
-the seats from one file to the other.
+The two modes store seats in different files in the state directory.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ log = logging.getLogger("palserver")
 
 
 def open_local_copy(state_dir: Path) -> LocalSeatTableCopy:
-    """Open the local copy of the triad's seat table in a state folder. Raises ConfigError."""
+    """Open the local copy of the seat table, or raise ConfigError with advice on the fix."""
     try:
         return LocalSeatTableCopy(state_dir)
     except (sqlite3.Error, OSError, ValueError) as error:
-        advice = "Free space on this disk. If a newer palserver has written the file, use that one."
+        advice = "Free up disk space. If a newer palserver wrote the file, use that release."
         if isinstance(error, OSError):
-            advice = "Check that it is a file that the server may write, on a disk with free space."
+            advice = "Check that the path is a file the server can write and the disk is not full."
         advice = explain_unwritable(state_dir, f"{LOCAL_COPY_FILE}*") or advice
         raise ConfigError(
             f"Cannot use {state_dir / LOCAL_COPY_FILE}: {error}.", advice=advice
@@ -41,65 +40,65 @@ def open_local_copy(state_dir: Path) -> LocalSeatTableCopy:
 def _has_content(path: Path) -> bool:
     """Whether a file exists and is not empty.
 
-    A backup script can leave an empty database file behind: ``sqlite3 FILE .backup`` creates FILE
-    if it is missing. Such a file must not be taken for a seat table.
+    ``sqlite3 FILE .backup`` creates FILE if it is missing, so a backup script can leave an empty
+    file that must not be mistaken for a seat table.
     """
     return path.exists() and path.stat().st_size > 0
 
 
 def migrate_to_triad(state_dir: Path) -> None:
-    """Move the seats of a former single server, if there was one, into the triad's local copy.
+    """Move the seats in a standalone server's database, if any, into the triad's local copy.
 
-    ``folder`` is the state folder. When the server later connects to etcd, it finds that etcd lacks
-    these seats, and writes them there before any server grants a seat.
+    On connecting, the server finds that etcd is missing these seats, and uploads them before the
+    triad grants any.
     """
     path = state_dir / seat_file.SEATS_FILE
-    mark_path = state_dir / seat_file.MARK_FILE
-    # An empty seats.db beside a seats.mark is a damaged one, and `SeatFile` must report it.
-    if not (_has_content(path) or (path.exists() and mark_path.exists())):
+    marker_path = state_dir / seat_file.MARK_FILE
+    # An empty database that has a marker file is corrupt. Open it, so that this is reported.
+    if not (_has_content(path) or (path.exists() and marker_path.exists())):
         return
     with (
-        closing(seat_file.SeatDatabase(state_dir)) as single,
-        closing(open_local_copy(state_dir)) as copy,
+        closing(seat_file.SeatDatabase(state_dir)) as database,
+        closing(open_local_copy(state_dir)) as local_copy,
     ):
-        write_id = WriteId(term=single.term, token=f"{single.cluster}-{single.term}")
+        write_id = WriteId(term=database.term, token=f"{database.cluster}-{database.term}")
         rows = SeatTableCache().apply_records(
-            list(single.records()), write_id, 0.0, retired_id_ttl_s=0.0
+            list(database.records()), write_id, 0.0, retired_id_ttl_s=0.0
         )
         for name in (HISTORY_FILE, HOSTS_FILE):
-            snapshot_standalone_history(state_dir, name, single.cluster)
-        copy.replace(
-            rows | SeatTableLineage(write_id, SeatTableMetadata(cluster=single.cluster)).to_rows()
+            snapshot_standalone_history(state_dir, name, database.cluster)
+        local_copy.replace(
+            rows | SeatTableLineage(write_id, SeatTableMetadata(cluster=database.cluster)).to_rows()
         )
-        if copy.write_error:
-            raise ConfigError(f"{state_dir}: {copy.write_error}")
-    mark_path.unlink(missing_ok=True)
+        if local_copy.write_error:
+            raise ConfigError(f"{state_dir}: {local_copy.write_error}")
+    marker_path.unlink(missing_ok=True)
     path.replace(state_dir / f"{seat_file.SEATS_FILE}.old")
-    log.info("The triad takes over the seats of the single server.")
+    log.info("Migrated the standalone server's seats to the triad.")
 
 
 def migrate_to_standalone(state_dir: Path) -> None:
-    """When a server of a triad becomes a single server, carry its held seats over.
+    """Move the seats in ``triad.db``, if it exists, into the standalone server's database.
 
-    The seats move from ``triad.db`` in the state ``folder`` into the single server's seat file.
-    Nothing happens if there is no ``triad.db``.
+    The cluster ID and term carry over too, so that clients keep their seats.
     """
     if not _has_content(state_dir / LOCAL_COPY_FILE):
         return
     with (
-        closing(seat_file.SeatDatabase(state_dir, for_import=True)) as single,
-        closing(open_local_copy(state_dir)) as copy,
+        closing(seat_file.SeatDatabase(state_dir, for_import=True)) as database,
+        closing(open_local_copy(state_dir)) as local_copy,
     ):
-        stored = SeatTableCache()
-        stored.apply_rows(copy.rows(), INITIAL_VERSION, 0.0)
+        cache = SeatTableCache()
+        cache.apply_rows(local_copy.rows(), INITIAL_VERSION, 0.0)
         try:
-            single.adopt_cluster(
-                copy.lineage.meta.cluster or single.cluster, copy.lineage.last_write.term
+            database.adopt_cluster(
+                local_copy.lineage.meta.cluster or database.cluster,
+                local_copy.lineage.last_write.term,
             )
-            if records := stored.table.records():
-                single.write(records)
+            if records := cache.table.records():
+                database.write(records)
         except sqlite3.Error as error:
-            advice = "Free space on this disk."
-            raise ConfigError(f"Cannot write {single.path}: {error}.", advice=advice) from error
+            advice = "Free up disk space."
+            raise ConfigError(f"Cannot write {database.path}: {error}.", advice=advice) from error
     (state_dir / LOCAL_COPY_FILE).replace(state_dir / f"{LOCAL_COPY_FILE}.old")
-    log.info("This server takes over the seats of the triad, as it last knew them.")
+    log.info("Migrated the triad's last known seats to this standalone server.")

@@ -1,8 +1,7 @@
 """A server's replica of the seat table in etcd.
 
-A standby loads the table and follows its changes, so that it can take over at once. The master
-writes the table. After etcd has lost data, one server writes the lost seats back from its local
-copy.
+The master writes the table. Standbys load and watch it, so that they can take over immediately. If
+etcd loses data, one server repairs it from its local copy.
 """
 
 from __future__ import annotations
@@ -46,59 +45,56 @@ from palserver.triad.replication.rows import (
 
 
 class SeatTableReplica:
-    """The seat table as etcd has it, kept in memory and in the local copy on disk.
+    """Mirrors the seat table in etcd, both in memory and in the local copy on disk.
 
-    ``dead_s`` is how long the ids of returned checkouts are remembered. All coroutines raise
-    EtcdError.
+    All coroutines raise EtcdError.
 
     Attributes:
-        stored: The seat table in memory, or None while it must be loaded from etcd. That is so at
-            the start, and when it may differ from etcd's table, as after a write that etcd did not
-            answer. While it is None, the server cannot become master.
+        cache: The in-memory table. It is None at startup and whenever it may differ from etcd, as
+            after an unconfirmed write. The server cannot become master until it is reloaded.
     """
 
     def __init__(
         self, etcd: EtcdClient, local_copy: LocalSeatTableCopy, retired_id_ttl_s: float
     ) -> None:
+        """Create a replica that has not loaded the seat table from etcd yet."""
         self._etcd = etcd
         self._local_copy = local_copy
-        self._retired_id_ttl_s = retired_id_ttl_s
-        self._revision = 0
-        # The tokens of this server's elections whose only purpose was to replace an older table in
-        # etcd by the local copy. See `_is_ahead_of`.
+        self._tombstone_ttl_s = retired_id_ttl_s
+        self._revision = 0  # The etcd revision from which to resume watching.
+        # Identifies this server's attempts to restore etcd from the local copy after data loss.
         self._repair_tokens: deque[str] = deque(maxlen=MAX_HISTORY_TERMS)
-        # A write can still be under way when its term has ended and the watch starts again. They
-        # must not both change the table.
+        # After a step-down, the watch can restart while a write is still in flight. The lock keeps
+        # them from modifying the table concurrently.
         self._lock = asyncio.Lock()
         self.cache: SeatTableCache | None = None
 
     @property
     def lineage(self) -> SeatTableLineage:
-        """Which writes to the seat table this replica has."""
+        """This replica's write history."""
         return self._local_copy.lineage
 
     def apply(self, rows: Rows) -> None:
-        """Apply changed keys and values from etcd to the table in memory and to the local copy.
+        """Apply changed etcd keys to the in-memory table and to the local copy.
 
-        If that fails halfway, ``stored`` is left None, so that the table is loaded again.
+        ``cache`` is None during the update, so that a failure partway through forces a reload.
         """
-        stored, self.cache = self.cache, None
+        cache, self.cache = self.cache, None
         write_id = self.lineage.with_changes(rows).last_write
-        if stored is not None:
+        if cache is not None:
             now = clock.elapsed_s()
-            stored.apply_rows(rows, RecordVersion(write_id.term, write_id.op), now)
-            stored.table.prune_tombstones(before=now - self._retired_id_ttl_s)
+            cache.apply_rows(rows, RecordVersion(write_id.term, write_id.op), now)
+            cache.table.prune_tombstones(before=now - self._tombstone_ttl_s)
             self._local_copy.update(rows)
-            self.cache = stored
+            self.cache = cache
 
-    # --- as standby -------------------------------------------------------------------------------
+    # --- As standby ---
 
     async def replicate(self, on_progress: Callable[[], None]) -> None:
-        """Catch up with the seat table in etcd, and then apply each change as it happens.
+        """Catch up with the seat table in etcd, and then watch it and apply each change.
 
-        ``on_progress`` is called whenever the replica has been brought up to date. The method
-        returns early if the replica has missed a change, or if etcd has lost writes that the
-        replica has. The caller must then run it again.
+        Calls ``on_progress`` after each update. Returns if the watch missed a change or etcd has
+        lost data, in which case the caller must retry.
         """
         async with self._lock:
             if not (await self._try_resume() or await self._load()):
@@ -109,7 +105,7 @@ class SeatTableReplica:
                     if not _can_apply_incrementally(self.lineage, entries):
                         self.cache = None
                         return
-                    self.apply({each.key: each.value or None for each in entries})
+                    self.apply({entry.key: entry.value or None for entry in entries})
                     self._revision = entries[-1].mod_revision
                     on_progress()
 
@@ -127,24 +123,24 @@ class SeatTableReplica:
         etcd = self._etcd
         for revision in (0, self._revision) if self.cache else ():
             try:
-                answer = await etcd.call(
+                response = await etcd.call(
                     "kv/range", {**etcd.key_range(LAST_WRITE_KEY), "revision": revision}
                 )
             except EtcdError as error:
                 if error.code != OUT_OF_RANGE:
                     raise
                 break
-            if parse_lineage(etcd.parse_entries(answer)).last_write == self.lineage.last_write:
-                self._revision = revision or get_revision(answer)
+            if parse_lineage(etcd.parse_entries(response)).last_write == self.lineage.last_write:
+                self._revision = revision or get_revision(response)
                 return True
         self.cache = None
         return False
 
     async def _load(self) -> bool:
-        """Load the seat table from etcd into memory and into the local copy; True on success.
+        """Load the whole seat table from etcd into memory and the local copy.
 
-        If etcd has lost writes that the local copy still has, nothing is loaded and the result is
-        False. Loading would overwrite what may be the only record of those writes.
+        Returns False without loading if etcd has lost writes, because the local copy may be the
+        only remaining record of them.
         """
         etcd = self._etcd
         lineage = parse_lineage(
@@ -154,133 +150,121 @@ class SeatTableReplica:
         )
         if not lineage.contains(self.lineage.last_write):
             return False
-        stored = SeatTableCache()
+        cache = SeatTableCache()
         rows: Rows = {}
         async for revision, page in etcd.read_pages(TABLE_PREFIX):
             self._revision = revision
-            values = _values(page)
-            stored.apply_rows(values, RecordVersion(0, 0), clock.elapsed_s())
+            values = _extract_values(page)
+            cache.apply_rows(values, RecordVersion(0, 0), clock.elapsed_s())
             rows.update(values)
-        # Checked again, since etcd may have been restored between the two reads.
+        # Check again, in case etcd was restored between the two reads.
         if not SeatTableLineage().with_changes(rows).contains(self.lineage.last_write):
             return False
         self._local_copy.replace(rows)
-        self.cache = stored
+        self.cache = cache
         return True
 
-    # --- as master --------------------------------------------------------------------------------
+    # --- As master ---
 
     async def write(self, records: Sequence[Record], fence: Json) -> None:
-        """Store the master's changes to the seat table in etcd.
+        """Commit the master's seat table changes to etcd in batches, and update the local copy.
 
-        ``fence`` is the condition that this server still has the master key. If it has not, etcd
-        stores nothing, and EtcdError is raised.
+        ``fence`` is the transaction condition that this server is still master. If it fails, etcd
+        rejects the write and EtcdError is raised.
         """
         async with self._lock:
-            stored = self.cache
-            if stored is None:
-                raise EtcdError("the table must be loaded again")
+            cache = self.cache
+            if cache is None:
+                raise EtcdError("the seat table must be reloaded")
             try:
-                for part in split_records(records):
+                for batch in split_records(records):
                     last = self.lineage.last_write
                     now = clock.elapsed_s()
-                    write_id = last._replace(writes=last.writes + 1, op=part[-1].version.op)
-                    rows = stored.apply_records(
-                        part, write_id, now, retired_id_ttl_s=self._retired_id_ttl_s
+                    write_id = last._replace(writes=last.writes + 1, op=batch[-1].version.op)
+                    rows = cache.apply_records(
+                        batch, write_id, now, retired_id_ttl_s=self._tombstone_ttl_s
                     )
-                    stored.table.prune_tombstones(before=now - self._retired_id_ttl_s)
+                    cache.table.prune_tombstones(before=now - self._tombstone_ttl_s)
+                    # The write ID and key count let standbys detect missed watch events.
                     rows[LAST_WRITE_KEY] = write_id.encode()
                     rows[WRITE_SIZE_KEY] = b"%d" % len(rows)
                     await self._commit(rows, last, fence)
                     self._local_copy.update(rows)
             except BaseException:
-                # The table in memory has the records, and etcd may or may not have them. Only
-                # loading the table again can tell.
+                # The cache has changes that etcd may not have committed, so force a reload.
                 self.cache = None
                 raise
 
     def record_repair_attempt(self, etcd_last_write: WriteId, token: str) -> None:
-        """Note that this server is about to take the master key to write its local copy to etcd.
+        """Remember the ``token`` of an election held to overwrite etcd with the local copy.
 
-        Taking the master key is itself a write to etcd's seat table, and the local copy lacks that
-        write. If the server is interrupted and tries again, etcd would thus seem to have seats that
-        the copy lacks. This method remembers the election ``token``, so that `_is_ahead_of` can
-        ignore the writes of the interrupted attempt.
-
-        ``found`` is etcd's last write before the election. The token is remembered only if the
-        local copy may replace the table as of that write.
+        The election is itself a write that the local copy does not have. Without this record, a
+        retry after an interruption would conclude that the two tables had diverged. Call this
+        before the election, which etcd may commit even if its response is lost.
         """
-        # This must run before the election is sent, since etcd may store the election even if no
-        # answer arrives.
         if self._can_overwrite(etcd_last_write):
             self._repair_tokens.append(token)
 
-    def _can_overwrite(self, found: WriteId) -> bool:
-        """Return whether the local copy has all of etcd's writes, and may overwrite etcd's table.
+    def _can_overwrite(self, etcd_last_write: WriteId) -> bool:
+        """Whether the local copy contains all of etcd's writes, so that a repair can overwrite it.
 
-        This is asked when etcd has lost data, as after a restore from a backup. ``found`` is the
-        last write that etcd has. If the result is False, the caller adds the copy's seats to etcd's
-        seats instead of replacing them.
+        Overwriting is better than merging, which can leave checked-in seats held. Writes from this
+        server's interrupted repairs are ignored, since they came from the local copy.
         """
-        # Replacing is better than adding, after which seats that were returned since the backup can
-        # stay taken. ``_repairs`` has the tokens of this server's own interrupted attempts to write
-        # the copy back. Their writes have added nothing that the copy lacks.
-        return self.lineage.contains(found) or found.token in self._repair_tokens
+        return (
+            self.lineage.contains(etcd_last_write) or etcd_last_write.token in self._repair_tokens
+        )
 
     async def repair(
         self, etcd_last_write: WriteId, lineage: SeatTableLineage, fence: Json
     ) -> None:
-        """Write to etcd the seats that it has lost, and that the local copy still has.
+        """Restore the seats that etcd has lost from the local copy.
 
-        If etcd only has an older state of the local copy's seat table, the copy replaces it. If
-        each has writes that the other lacks, the copy's seats are added to etcd's seats.
+        If etcd is merely behind, its table is overwritten. If the two have diverged, they are
+        merged.
 
         Args:
-            found: The last write to etcd's seat table before this server took the master key in
-                order to write the seats back.
-            lineage: The new term and the list of earlier terms, as this server stored them in etcd
-                when it took the master key.
-            fence: The condition that this server still has the master key.
+            etcd_last_write: etcd's last write before this server was elected to repair it.
+            lineage: The write ID and metadata that the election stored.
+            fence: The transaction condition that this server still holds the master key.
         """
         self.cache = None
-        stored: dict[str, bytes] = {}
+        etcd_rows: dict[str, bytes] = {}
         async for _, page in self._etcd.read_pages(TABLE_PREFIX):
-            stored |= _values(page)
+            etcd_rows |= _extract_values(page)
         is_foreign = lineage.meta.cluster != self.lineage.meta.cluster
-        plan = (
+        compute_changes = (
             changes_to_replace
             if self._can_overwrite(etcd_last_write)
             else partial(changes_to_merge, is_foreign=is_foreign)
         )
         last = lineage.last_write
-        for rows in split_rows(await asyncio.to_thread(plan, stored, self._local_copy.rows())):
+        for rows in split_rows(
+            await asyncio.to_thread(compute_changes, etcd_rows, self._local_copy.rows())
+        ):
             write_id = last._replace(writes=last.writes + 1, is_repair=True)
             await self._commit(rows | {LAST_WRITE_KEY: write_id.encode()}, last, fence)
             last = write_id
-        # Only this last write says that etcd contains the copy. Until then the server goes on
-        # announcing that etcd lacks writes, so nobody serves from a half restored table.
-        end = SeatTableLineage(
+        # Only this final write marks the repair as complete, so no server can serve from a
+        # partially restored table.
+        merged = SeatTableLineage(
             last._replace(writes=last.writes + 1),
             lineage.merge_metadata(self.lineage, clock.wall_s()),
         )
-        await self._commit(end.to_rows(), last, fence)
+        await self._commit(merged.to_rows(), last, fence)
 
     async def _commit(self, rows: Rows, last: WriteId, fence: Json) -> None:
-        """Write rows of the seat table to etcd in one transaction, or raise EtcdError.
+        """Write ``rows`` to etcd in one fenced transaction, or raise EtcdError.
 
-        etcd stores them only on two conditions. The first, ``fence``, is that this server still has
-        the master key. It stops a deposed master:
+        The transaction has two conditions:
 
-        1. The master decides on a grant, and is frozen before its write reaches etcd.
-        2. Its etcd lease ends. Another server becomes master, and grants the same seat.
-        3. The old master wakes, and sends its write. Its master key is gone, so etcd refuses.
-
-        The second is that ``last`` is still the table's last write. It stops a delayed write of a
-        server that still has the master key. `EtcdClient.call` may send a request twice, and a write that
-        has timed out may arrive in that server's next term. Either would overwrite newer rows.
+        1. This server still holds the master key (``fence``). Otherwise, a master that was paused
+           past its lease could commit a seat that its successor has already granted.
+        2. ``last`` is still the table's last write. Otherwise, a duplicate or delayed request could
+           overwrite newer rows, even in the same server's next term.
         """
         etcd = self._etcd
-        answer = await etcd.transact(
+        response = await etcd.transact(
             [etcd.put_op(key, value) for key, value in rows.items()],
             when=[fence, etcd.compare_value(LAST_WRITE_KEY, last.encode())],
             otherwise=[etcd.get_op(LAST_WRITE_KEY)],
@@ -288,41 +272,35 @@ class SeatTableReplica:
         # If the request was sent twice, the second one fails and finds the id that the first one
         # has written. That is a success.
         if (
-            not answer.get("succeeded")
-            and _values(etcd.parse_entries(answer)).get(LAST_WRITE_KEY) != rows[LAST_WRITE_KEY]
+            not response.get("succeeded")
+            and _extract_values(etcd.parse_entries(response)).get(LAST_WRITE_KEY)
+            != rows[LAST_WRITE_KEY]
         ):
             raise EtcdError("this server is no longer the master")
-        self._revision = get_revision(answer)
+        self._revision = get_revision(response)
 
 
 def _can_apply_incrementally(lineage: SeatTableLineage, changes: Sequence[KeyValue]) -> bool:
-    """Whether a standby can apply these ``changes`` from etcd, instead of loading the table again.
+    """Whether these watch events continue ``lineage`` without gaps, so that no reload is needed.
 
-    ``lineage`` says which writes the standby has. etcd before 3.4.36 and 3.5.18 can fail to report
-    whole writes, or some of their keys. A standby that has missed a grant would, as master, grant
-    that seat again. So each write must be the very next one, and must have as many keys as the
-    master has recorded for it.
-
-    The result is also False for a write that brings back seats which etcd had lost.
+    etcd before 3.4.36 and 3.5.18 can drop events, and a standby that missed a grant would grant the
+    seat again after a failover. So each write must be the next in sequence, and have the key count
+    that the master recorded. A write that restores lost data always requires a reload.
     """
     for _, entries in groupby(changes, attrgetter("mod_revision")):
-        rows = {each.key: each.value for each in entries}
-        last = lineage
+        rows = {entry.key: entry.value for entry in entries}
+        previous = lineage
         lineage = lineage.with_changes(rows)
-        is_whole = WRITE_SIZE_KEY not in rows or rows[WRITE_SIZE_KEY] == b"%d" % (len(rows) - 1)
-        if lineage.last_write.is_repair or not (is_whole and lineage.directly_follows(last)):
+        is_complete = WRITE_SIZE_KEY not in rows or rows[WRITE_SIZE_KEY] == b"%d" % (len(rows) - 1)
+        if lineage.last_write.is_repair or not (is_complete and lineage.directly_follows(previous)):
             return False
     return True
 
 
 def parse_lineage(entries: Mapping[str, KeyValue]) -> SeatTableLineage:
-    """Return a seat table's `SeatTableLineage`, which says which writes the table has.
-
-    ``entries`` are keys and values that were read from etcd. Two of them are used: the id of the
-    table's last write, and its `TableMeta`.
-    """
-    return SeatTableLineage().with_changes(_values(entries))
+    """Parse the seat table's last write ID and metadata from etcd entries."""
+    return SeatTableLineage().with_changes(_extract_values(entries))
 
 
-def _values(entries: Mapping[str, KeyValue]) -> dict[str, bytes]:
+def _extract_values(entries: Mapping[str, KeyValue]) -> dict[str, bytes]:
     return {key: entry.value for key, entry in entries.items()}

@@ -1,8 +1,8 @@
-"""Turn seat records into rows of etcd and back, and merge two seat tables. No I/O.
+"""Convert between seat records and etcd rows, and merge two seat tables. No I/O.
 
-A *row* is an etcd key with its value. The row ``table/held/ID`` has all seats of one checkout. The
-row ``table/dead/TERM-WRITE`` has the ids of the checkouts that were returned in one write. These
-*dead ids* are kept so that a delayed request cannot get a seat for a checkout that has ended.
+A *row* is an etcd key and its value. ``table/held/ID`` contains all seats of one checkout.
+``table/dead/TERM-WRITE`` lists the checkout IDs that were checked in by one write. These
+*tombstones* prevent a delayed request from reviving a finished checkout.
 """
 
 from __future__ import annotations
@@ -32,141 +32,138 @@ HELD_PREFIX = TABLE_PREFIX + "held/"
 RETIRED_PREFIX = TABLE_PREFIX + "dead/"
 
 MAX_WRITE_BYTES = 400_000
-"""The size at which the master's changes are split into several writes to etcd.
+"""The size at which changes are split into multiple transactions.
 
-It keeps a write within both limits of `Etcd.transact`: 1.5 MiB, and 4,096 rows, since each row
-counts as at least `ROW_OVERHEAD_BYTES`.
+This satisfies both limits of `EtcdClient.transact`, 1.5 MiB and 4,096 rows, since each row is
+counted as at least `ROW_OVERHEAD_BYTES`.
 """
 
 ROW_OVERHEAD_BYTES = 300
-"""The estimated size of a row, without the text about its holder."""
+"""The estimated size of a row, excluding the holder's details."""
 
 MAX_PRUNED_ROWS = 16
-"""How many old rows with the ids of returned checkouts one write deletes at most."""
+"""The maximum number of tombstone rows that one write deletes."""
 
 Rows = dict[str, bytes | None]
 """Changes to etcd: the new value of each etcd key, or None to delete that key."""
 
 
 class SeatTableCache:
-    """A seat table in memory that converts between seat records and *rows*: etcd keys with values.
+    """An in-memory seat table that converts between seat records and etcd rows.
 
-    It holds the seats as etcd stores them, including a write that is under way. It is not the table
-    on which the master decides checkouts, which also has grants that still wait to be written. In
-    all methods, ``now`` is a reading of `clock.elapsed_s`.
+    It mirrors etcd, plus any write in flight. The master decides checkouts on a separate table,
+    which also contains grants that are queued for writing. ``now`` is a `clock.elapsed_s` value.
     """
 
     def __init__(self) -> None:
         self.table = SeatTable({}, now=0.0)
-        # When each row of dead ids was first seen, and how many it has.
-        self._retired_rows: OrderedDict[str, tuple[float, int]] = OrderedDict()
-        self._retired_id_count = 0
+        # (time first seen, number of IDs) for each tombstone row, oldest first.
+        self._tombstone_rows: OrderedDict[str, tuple[float, int]] = OrderedDict()
+        self._tombstone_count = 0
 
     def apply_rows(
         self, rows: Mapping[str, bytes | None], version: RecordVersion, now: float
     ) -> None:
-        """Update this seat table from keys and values (``rows``) that were read from etcd.
+        """Update the in-memory seat table from changed etcd keys. None means a deleted key.
 
-        A value of None stands for a deleted etcd key. ``version`` identifies the master's last
-        decision that the rows contain. Raises ValueError for a value that cannot be parsed.
+        ``version`` identifies the last operation in ``rows``. Raises ValueError for a malformed
+        value.
         """
         held: list[SeatRecord] = []
         freed: list[SeatRecord] = []
-        dead: list[CheckoutTombstone] = []
+        tombstones: list[CheckoutTombstone] = []
         for key, value in rows.items():
             if key.startswith(HELD_PREFIX):
+                # The row replaces whatever seats this checkout held before.
                 freed += self.table.plan_release(key[len(HELD_PREFIX) :], version)
                 held += _decode_seats(value) if value else ()
             elif key.startswith(RETIRED_PREFIX):
                 ids = from_json(value) if value else ()
-                dead += [CheckoutTombstone(id=each, version=version) for each in ids]
-                self._track_retired_row(key, len(ids), now)
-        # A seat that one row gives up and another one takes is not free.
-        kept = {(seat.feature, seat.index) for seat in held} if freed else set()
-        freed = [seat for seat in freed if (seat.feature, seat.index) not in kept]
-        self.table.apply([*freed, *held, *dead], now)
+                tombstones += [
+                    CheckoutTombstone(id=checkout_id, version=version) for checkout_id in ids
+                ]
+                self._track_tombstone_row(key, len(ids), now)
+        # A seat that one row releases and another acquires is not free.
+        still_held = {(seat.feature, seat.index) for seat in held} if freed else set()
+        freed = [seat for seat in freed if (seat.feature, seat.index) not in still_held]
+        self.table.apply([*freed, *held, *tombstones], now)
 
     def apply_records(
         self, records: Sequence[Record], write_id: WriteId, now: float, *, retired_id_ttl_s: float
     ) -> Rows:
-        """Apply the master's changed ``records``, and return the changes to write to etcd.
+        """Apply the master's changes in memory, and return the etcd keys to put or delete (None).
 
-        The result maps etcd keys to their new values, or to None for a deletion. The ids of newly
-        returned checkouts go into one etcd key, which is named after ``write_id``. The result may
-        also delete earlier keys of that kind, once they are ``dead_s`` seconds old.
+        Each affected checkout has one key. The IDs of finished checkouts share one tombstone key,
+        which is named after ``write_id``.
         """
-        changed: dict[str, None] = {}
-        dead = []
+        changed_ids: dict[str, None] = {}
+        tombstones = []
         for record in records:
             if isinstance(record, CheckoutTombstone):
-                dead.append(record.id)
+                tombstones.append(record.id)
                 continue
+            # Both the seat's previous holder and its new holder are affected.
             for seat in (self.table.get_seat(record.feature, record.index), record):
                 if seat and seat.grant:
-                    changed[seat.grant.id] = None
-        stored = set(filter(self.table.first_seat, changed))
+                    changed_ids[seat.grant.id] = None
+        held_before = set(filter(self.table.first_seat, changed_ids))
         self.table.apply(records, now)
         # A checkout that comes and goes within this write has never had a row. etcd reports no
         # event for the deletion of an absent key, so the standbys would count a row too few, and
         # load the table again.
-        ids = [each for each in changed if each in stored or self.table.first_seat(each)]
+        ids = [
+            checkout_id
+            for checkout_id in changed_ids
+            if checkout_id in held_before or self.table.first_seat(checkout_id)
+        ]
         rows: Rows = {
-            HELD_PREFIX + each: _encode_seats(self.table.seats_held_by(each)) for each in ids
+            HELD_PREFIX + checkout_id: _encode_seats(self.table.seats_held_by(checkout_id))
+            for checkout_id in ids
         }
-        if dead:
-            for _ in range(min(MAX_PRUNED_ROWS, len(self._retired_rows))):
-                key, (since, size) = next(iter(self._retired_rows.items()))
-                if (
-                    now < since + retired_id_ttl_s
-                    and self._retired_id_count - size < MAX_TOMBSTONES
-                ):
+        if tombstones:
+            for _ in range(min(MAX_PRUNED_ROWS, len(self._tombstone_rows))):
+                key, (since, size) = next(iter(self._tombstone_rows.items()))
+                if now < since + retired_id_ttl_s and self._tombstone_count - size < MAX_TOMBSTONES:
                     break
                 rows[key] = None
-                self._track_retired_row(key, 0, now)
+                self._track_tombstone_row(key, 0, now)
             key = f"{RETIRED_PREFIX}{write_id.term:010}-{write_id.writes:012}"
-            rows[key] = to_json(dead).encode()
-            self._track_retired_row(key, len(dead), now)
+            rows[key] = to_json(tombstones).encode()
+            self._track_tombstone_row(key, len(tombstones), now)
         return rows
 
-    def _track_retired_row(self, key: str, size: int, now: float) -> None:
-        """Update the count of returned checkouts whose ids are stored in etcd.
-
-        ``key`` is an etcd key with a list of such ids, and ``size`` is the length of that list. A
-        ``size`` of 0 means that the etcd key was deleted. ``now`` is noted, so that the etcd key
-        can be deleted when it is old.
-        """
-        self._retired_id_count += size - self._retired_rows.pop(key, (now, 0))[1]
+    def _track_tombstone_row(self, key: str, size: int, now: float) -> None:
+        """Record a tombstone row's age and ID count for pruning. A ``size`` of 0 removes it."""
+        self._tombstone_count += size - self._tombstone_rows.pop(key, (now, 0))[1]
         if size:
-            self._retired_rows[key] = now, size
+            self._tombstone_rows[key] = now, size
 
 
 def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
-    """Split the master's records into parts that are small enough for one write to etcd.
+    """Split records into batches that each fit in one etcd transaction.
 
-    The master may fail between two writes, and no checkout may then be left in etcd with only some
-    of its seats. So a part ends only where it is safe: after all records of one decision, such as a
-    grant, or after the id of a returned checkout.
+    Batches end only between atomic groups of records, so that a crash between two transactions
+    cannot leave a checkout with only some of its seats.
     """
     start = 0
     size = 0
     end = 0
-    for piece_end, piece_size in _atomic_groups(records):
-        if size and size + piece_size > MAX_WRITE_BYTES:
+    for group_end, group_size in _atomic_groups(records):
+        if size and size + group_size > MAX_WRITE_BYTES:
             yield records[start:end]
-            start, size = end, 0
-        end, size = piece_end, size + piece_size
+            start = end
+            size = 0
+        end = group_end
+        size = size + group_size
     if records:
         yield records[start:]
 
 
 def _atomic_groups(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
-    """Cut ``records`` into the shortest runs that must each reach etcd in a single write.
+    """Yield the end index and estimated bytes of each group that must be committed atomically.
 
-    A run ends where the records of the next licensing decision begin, or after the id of a returned
-    checkout. So the seats of one grant stay together.
-
-    Yields the end index of each run, and the run's estimated size in bytes. For example, a grant of
-    three seats and then a grant of one seat give the end indexes 3 and 4.
+    The seat records of one operation, such as a grant, share a version and form one group. A
+    tombstone also ends a group. For example, grants of three seats and one seat end at 3 and 4.
     """
     size = 0
     last: Record | None = None
@@ -177,7 +174,7 @@ def _atomic_groups(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
         if isinstance(record, CheckoutTombstone):
             size += len(record.id)
         elif isinstance(last, SeatRecord) and (last.seq, last.grant) == (record.seq, record.grant):
-            # A further seat of the same grant adds only its index to the row.
+            # Another seat of the same grant adds only its index, of up to six digits.
             size += len("100000,")
         else:
             grant = record.grant
@@ -189,24 +186,25 @@ def _atomic_groups(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
 
 
 def split_rows(rows: Rows) -> Iterator[Rows]:
-    """Split changes to etcd keys into parts that are small enough for one write to etcd.
+    """Split key changes into batches that each fit in one etcd transaction.
 
-    Deletions come first. Suppose that a seat has passed from checkout A to checkout B. A's etcd key
-    is then deleted no later than B's is written, so etcd never shows two holders of the seat.
+    Deletions (None values) come first, so that a seat that moves between checkouts never has two
+    holders in etcd.
     """
-    part: Rows = {}
+    batch: Rows = {}
     size = 0
     for key, value in sorted(rows.items(), key=lambda row: row[1] is not None):
         if size >= MAX_WRITE_BYTES:
-            yield part
-            part, size = {}, 0
-        part[key] = value
+            yield batch
+            batch = {}
+            size = 0
+        batch[key] = value
         size += ROW_OVERHEAD_BYTES + len(value or b"")
-    yield part
+    yield batch
 
 
 def changes_to_replace(etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]) -> Rows:
-    """Return the changes that make the seat table ``stored`` in etcd equal the local ``copy``."""
+    """Return the changes that make the seat table in etcd identical to the local copy."""
     keys = [
         key for key in {**etcd_rows, **local_rows} if key.startswith((HELD_PREFIX, RETIRED_PREFIX))
     ]
@@ -267,36 +265,35 @@ def changes_to_merge(
 
 
 def _extend_ttls(
-    stored: Mapping[str, bytes], copy: Mapping[str, bytes]
+    etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
-    """Find the checkouts that have a longer ttl in the local ``copy`` than in etcd (``stored``).
+    """Yield an updated row for each checkout whose TTL is longer in the local copy than in etcd.
 
-    For each, this yields its etcd key and a new value with the longer ttl. The client may have been
-    told the longer ttl, and use its seat for that long without a renewal. With the shorter ttl, the
-    master could free the seat while it is still in use.
+    The client may be relying on the longer TTL, so the shorter one could expire a seat in use.
     """
-    for key, value in stored.items():
-        if key.startswith(HELD_PREFIX) and copy.get(key, value) != value:
+    for key, value in etcd_rows.items():
+        if key.startswith(HELD_PREFIX) and local_rows.get(key, value) != value:
             seats = _decode_seats(value)
-            ttl_s = require_grant(_decode_seats(copy[key])[0]).ttl_s
-            if ttl_s > require_grant(seats[0]).ttl_s:
-                grant = replace(require_grant(seats[0]), ttl_s=ttl_s)
+            local_ttl_s = require_grant(_decode_seats(local_rows[key])[0]).ttl_s
+            if local_ttl_s > require_grant(seats[0]).ttl_s:
+                grant = replace(require_grant(seats[0]), ttl_s=local_ttl_s)
                 yield key, _encode_seats([replace(seat, grant=grant) for seat in seats])
 
 
-def _find_checked_in(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> Iterator[str]:
-    """Yield the etcd key of each checkout that is held in etcd, but returned in the local ``copy``.
+def _find_checked_in(
+    etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]
+) -> Iterator[str]:
+    """Yield the keys of checkouts that are held in etcd but checked in according to the copy.
 
-    ``stored`` is the seat table in etcd. Checkouts that share their seats under ``DUP_GROUP`` are
-    left out, since other programs may still use those seats.
+    Skips seats that are shared under ``DUP_GROUP``, since other clients may still be using them.
     """
     dead = {
         each
-        for key, ids in copy.items()
+        for key, ids in local_rows.items()
         if key.startswith(RETIRED_PREFIX)
         for each in from_json(ids)
     }
-    for key, value in stored.items():
+    for key, value in etcd_rows.items():
         is_dead = (
             key.startswith(HELD_PREFIX)
             and key[len(HELD_PREFIX) :].removeprefix(SUITE_PREFIX) in dead
@@ -306,7 +303,7 @@ def _find_checked_in(stored: Mapping[str, bytes], copy: Mapping[str, bytes]) -> 
 
 
 def _decode_seats(value: bytes) -> list[SeatRecord]:
-    return [each for each in records_from_json(from_json(value)) if isinstance(each, SeatRecord)]
+    return [item for item in records_from_json(from_json(value)) if isinstance(item, SeatRecord)]
 
 
 def _encode_seats(seats: Sequence[SeatRecord]) -> bytes | None:
