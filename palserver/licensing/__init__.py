@@ -1,46 +1,33 @@
 """Seat allocation rules, without I/O.
 
-A *pool* is the seats of one feature. They are numbered, and each license line stands for a range of
-the numbers (``model.license_lines``). The *seat table* has at most one record for each number
-(``model.seats``), so two checkouts cannot hold the same seat.
+A *pool* is the set of seats for one feature. Seats are identified by index, and each license line
+provides a range of indexes, called a *span* (``model.license_lines``). The *seat table* has at most
+one record per index (``model.seats``), so two checkouts can never hold the same seat.
 
-The way of one checkout::
+A checkout passes through these modules::
 
-    service          takes each request, and passes it on by its kind
-       |
-    checkouts        is this id returned, or granted already? Then refuse it, or answer again.
-       |
-    eligibility      which seats could it ever take?            None: denied.
-       |                 asks option_rules (INCLUDE, EXCLUDE) and borrowing
-    allocation       may it take any now?                       No: denied, or put into the queue.
-       |                 asks sharing (DUP_GROUP), seat_counts (MAX), queue,
-       |                 free_seats (how many are left by reservations and the queue)
-       |                 and seat_choice (which numbers, and who moves to make way)
-    write_planner    the records that give it these seats
-       |
-    decision         the reply (from grant_reply), the records, and the events for usage_log
+    service                   dispatches the request by type
+    handlers.checkouts        rejects a retired ID, or repeats an earlier grant
+    allocation.eligibility    finds the seats it could ever use; otherwise it is denied
+    allocation.allocator      finds the seats it can have now; otherwise it is queued or denied
+    allocation.write_planner  builds the records that grant those seats
+    decision                  bundles the response, the records and the `usage_log` events
 
-The seat table also has records that take no seat: queued checkouts, checkouts that share the seats
-of another, and the ids of checkouts that the administrator has removed. Each kind has a reserved
-pool name. They are in that table so that they are stored, and outlast a failover, as seats do.
+This package never writes to the seat table. ``node.master`` applies each decision's records before
+it handles the next request, and stores them before it responds. The store rejects writes from a
+deposed master, so its grants never reach a client.
 
-Nothing here does I/O or writes to the seat table. ``serving.master`` applies a decision's records
-before it asks for the next one, stores them, and only then sends the reply. The store refuses the
-writes of a deposed master, so no grant of such a master reaches a client.
+The seat table also stores queued checkouts, checkouts that share another's seats, and IDs that the
+administrator has removed, so that they survive a failover. These records use reserved pool names
+and do not count as seats.
 
-A lease lasts while its client renews it (`renewals`). A renewal is not stored, unless it changes
-the ttl (`longer_ttl`). Seats come back by a return (`returns`, `lingering`), when renewals stop
-(`expiry`), and when the server ends a checkout (`removal`). All decisions of a term work on one
-`term_state`, which also says how long a seat is kept.
+- `allocation` selects seats and builds their records.
+- `checks` validates license and options files before they take effect.
+- `handlers` has one handler per request type.
+- `rules` interprets the license and options files.
+- `term_state` holds the state that the handlers share during one term.
+- `tracking` has the in-memory indexes of the seat table.
 
-The other modules work outside a checkout:
-
-- `license_check` refuses a license file that is altered or for another machine.
-- `served_lines` turns a license file into the lines behind each pool.
-- `lockout` and `rehearsal` tell whom a new license or options file would deny.
-- `address_families` finds rules that name only IPv4 or only IPv6.
-- `usage_report` lists the holders.
-
-docs/reference/licensing-rules.md has the rules as users see them. Citations such as G3 or B7 refer
-to docs/explanation/high-availability.md.
+docs/reference/licensing-rules.md describes the rules for users. Rule IDs such as G3 or B7 refer to
+docs/explanation/high-availability.md.
 """

@@ -1,4 +1,4 @@
-"""`RequestDecision`: the master's reply to a request, and the records that it must store first."""
+"""The master's response to a request, and the records that it must store first."""
 
 from __future__ import annotations
 
@@ -14,47 +14,43 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import Record, RecordVersion
 
 MAX_PENDING_RECORDS = MAX_SEATS_PER_CHECKOUT // 2
-"""How many records may wait to be stored before the master puts off requests for many seats.
+"""The write backlog at which the master defers multi-seat checkouts and check-ins.
 
-Above this number, it grants and takes back only checkouts of one seat. Otherwise a few requests for
-thousands of seats could occupy the master for seconds, and the other servers would think that it
-had failed.
+Without this limit, a few requests for thousands of seats could block the master for seconds, and
+its peers would assume that it had failed.
 """
 
 BUSY_RESPONSE = problem_response(
-    "overloaded", "Thousands of seats wait to be stored.", retry_after_s=0.05
+    "overloaded", "The server is busy: too many writes are pending.", retry_after_s=0.05
 )
 
 
 class SeatWriteLog(Protocol):
-    """Tells the licensing rules which of the master's decisions are not stored yet.
+    """The state of the master's writes to the seat table.
 
-    The master stores the records of each decision in one write to the seat table, and numbers these
-    writes within its term.
+    Each decision's records are stored in one write. Writes are numbered within a term.
 
     Attributes:
-        next_version: The term and the number of the next write. The records of the next decision
-            are stamped with it.
+        next_version: The term and sequence number with which to stamp the next write's records.
     """
 
     term: int
     next_version: RecordVersion
 
     def count_pending_records(self) -> int:
-        """Count the records that are decided and not stored yet."""
+        """Count the records that are waiting to be stored."""
 
 
 @fast_dataclass
 class RequestDecision:
-    """The reply to a request, and what must be stored before it is sent.
+    """The response to a request, and what must be stored before it is sent.
 
     Attributes:
-        reply: What to answer.
-        needs_op: The serial number of the write to the seat table that must be stored before the
-            reply is sent; 0 for none. If a grant were sent before it is stored and the master then
-            failed, the next master would grant the same seats to somebody else.
-        records: The new records of the seat table, which are stored in one write.
-        usage: The events to log when the reply is sent.
+        required_write: The sequence number of the write that the response must wait for, or 0. If a
+            master sent a grant and failed before storing it, its successor would grant the same
+            seats again.
+        records: The new seat table records, which are stored atomically.
+        usage_events: The events to log when the response is sent.
     """
 
     response: ApiResponse
@@ -64,11 +60,11 @@ class RequestDecision:
 
 
 def deny(request: Checkout, error: ApiResponse) -> RequestDecision:
-    """Return the decision that answers a checkout with ``refused``, and logs that as a denial."""
+    """Return a decision that responds to a checkout with ``error`` and logs the denial."""
     body = {**error.body, "detail": f"{error.body['detail']} {describe_requester(request)}"}
     error = replace(error, body=body)
     reason = str(body["title"])
-    kind = body["type"]
+    error_type = body["type"]
     code = body["code"]
-    event = request_event("DENIED", request, reason=reason, type=kind, code=code)
+    event = request_event("DENIED", request, reason=reason, type=error_type, code=code)
     return RequestDecision(response=error, usage_events=(event,))

@@ -1,16 +1,16 @@
-"""Decide on checkouts, renewals and returns, for the master of one term.
+"""Handle checkouts, renewals and check-ins during one term of a master.
 
-A master creates its service when it has the whole seat table, and discards it when the term ends.
-The service does not know whether this server is still master: its caller checks that.
+A master creates the service once it has the complete seat table, and discards it when the term
+ends. The caller is responsible for checking that this server is still the master.
 
-Three rules keep a seat from being granted twice:
+Three rules prevent a seat from being granted twice:
 
-- No reply leaves before the records that it relies on are stored (`RequestDecision.needs_op`). So the next
-  master knows each grant that a client has heard of (G2).
-- A new master keeps each seat that it finds for a whole ttl, since its holder may have renewed it
-  just before the change (`MasterTermState.schedule_some`).
-- The client chooses the id of a checkout. A request that is sent again gets the seats that its id
-  holds, and no further ones (G3).
+- A response is only sent once the records it depends on are stored
+  (`RequestDecision.required_write`), so the next master knows every grant that a client has
+  received (G2).
+- A new master keeps each inherited seat for a full TTL, because it may have been renewed just
+  before the failover (`MasterTermState.schedule_inherited_leases`).
+- Clients generate the checkout IDs, so a retry gets the same seats rather than new ones (G3).
 """
 
 from __future__ import annotations
@@ -38,23 +38,15 @@ from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.seats import Record, SeatTable, require_grant
 
 EXPIRY_BATCH_SIZE = 100
-"""The most leases that one call of `expire` ends, so that requests wait about 5 ms at most."""
+"""The maximum number of leases per `expire` call, which then blocks requests for about 5 ms."""
 
 
 class LicenseService:
-    """Decides the checkouts, renewals and returns of one master's term, one at a time.
+    """Handles license requests for one term of a master, one at a time.
 
-    The service only reads the seat ``table``. The caller must apply the records of each decision to
-    the table before it asks for the next decision. Otherwise the next checkout would find the same
-    seats free. In all methods, ``now`` is the master's elapsed time in seconds.
-
-    Args:
-        failover: How long a change of master may take, in seconds.
-        grace_s: How long leases are still renewed after the end of their license.
-
-    Attributes:
-        state: What the decisions are based on: the seat table, the license, the options file, the
-            queues and the times at which leases expire.
+    The service only reads the seat table. The caller must apply each decision's records before the
+    next request, or the same seats would be granted again. In all methods, ``now`` is the master's
+    monotonic time in seconds.
     """
 
     def __init__(
@@ -68,6 +60,11 @@ class LicenseService:
         rules: OptionRules | None = None,
         grace_s: float = timing.NEVER,
     ) -> None:
+        """Set up request handling for a newly elected master, starting from the seat ``table``.
+
+        ``failover_s`` is the longest expected failover. ``grace_s`` is how long leases can still be
+        renewed after their license expires.
+        """
         self.state = MasterTermState(
             config, table, write_log, failover_s=failover_s, now=now, rules=rules, grace_s=grace_s
         )
@@ -80,17 +77,18 @@ class LicenseService:
         return self.state.next_expiry
 
     def handle_request(self, request: Request, *, waited_s: float, now: float) -> RequestDecision:
-        """Decide on a request. The caller applies and stores the records of the decision."""
+        """Handle a request. The caller must apply and store the decision's records."""
         decision = self._dispatch(request, waited_s, now)
         self.state.update_indexes(decision.records)
         return decision
 
     def _dispatch(self, request: Request, waited_s: float, now: float) -> RequestDecision:
+        """Route a request to the handler for its type, defaulting to the usage report."""
         if isinstance(request, Checkout):
             return self.checkout_handler.handle(request, waited_s, now)
         if isinstance(request, Renew | Return) and len(request.ids) > MAX_IDS_PER_REQUEST:
             detail = (
-                f"A request must name at most {MAX_IDS_PER_REQUEST} ids, got {len(request.ids)}."
+                f"A request may contain at most {MAX_IDS_PER_REQUEST} IDs, got {len(request.ids)}."
             )
             return RequestDecision(response=problem_response("bad-request", detail))
         if isinstance(request, Renew):
@@ -100,91 +98,89 @@ class LicenseService:
         report = self._create_report_builder(
             show_ids=isinstance(request, Usage) and request.shows_ids
         )
-        after = request.after if isinstance(request, Usage) else None
-        return RequestDecision(response=ApiResponse(status=200, body=report.build_page(after, now)))
+        cursor = request.after if isinstance(request, Usage) else None
+        return RequestDecision(
+            response=ApiResponse(status=200, body=report.build_page(cursor, now))
+        )
 
     def expire(self, now: float) -> tuple[tuple[Record, ...], tuple[UsageEvent, ...]]:
-        """Return the records that end expired leases and places in queues, and the events to log.
+        """Release expired leases and queue entries; return the records to store and events to log.
 
-        One call handles a limited number of seats. `next_expiry` says when to call again.
+        The work is batched to avoid blocking requests. `next_expiry` says when to call again.
         """
         state = self.state
+        # Continue any incremental indexing left over from a failover or configuration reload.
         state.schedule_inherited_leases()
         if state.counts is not None:
             state.counts.count_next_batch()
-        ids: list[str] = []
-        dequeued: list[UsageEvent] = []
+        expired_ids: list[str] = []
+        queue_events: list[UsageEvent] = []
         seats = 0
         for checkout_id in state.expiry_schedule.pop_expired(now):
             seat = state.table.first_seat(checkout_id)
             if seat and state.is_within_borrow_period(require_grant(seat), now):
-                # The clock was set back since the end was computed. The borrower may still use the
-                # seat, so it must not go to anybody else.
+                # The clock was set back after scheduling, so the borrower may still use the seat.
                 state.extend_lease(require_grant(seat), now)
                 continue
             if checkout_id.startswith(QUEUED_PREFIX):
-                left = state.queue.remove(checkout_id.removeprefix(QUEUED_PREFIX))
-                dequeued += [request_event("DEQUEUED", left, reason="SILENT")] if left else []
-            ids.append(checkout_id)
+                request = state.queue.remove(checkout_id.removeprefix(QUEUED_PREFIX))
+                queue_events += (
+                    [request_event("DEQUEUED", request, reason="SILENT")] if request else []
+                )
+            expired_ids.append(checkout_id)
             seats += require_grant(seat).count if seat else 0
-            if seats >= MAX_EXPIRY_CHECKS or len(ids) >= EXPIRY_BATCH_SIZE:
+            if seats >= MAX_EXPIRY_CHECKS or len(expired_ids) >= EXPIRY_BATCH_SIZE:
                 break
-        records, usage = state.release(ids, now, reason="EXPIRED")
+        records, events = state.release(expired_ids, now, reason="EXPIRED")
         state.update_indexes(records)
-        return tuple(records), (*usage, *dequeued)
+        return tuple(records), (*events, *queue_events)
 
     # --- for the administrator --------------------------------------------------------------------
 
     def reconfigure(self, config: NodeConfig, rules: OptionRules | None) -> None:
-        """Continue with another license and options file. Whoever holds seats keeps them."""
+        """Apply a new license and options file. Current holders keep their seats."""
         state = self.state
         state.config, state.rules = config, rules
         state.table.set_features(config.features)
         state.counts = None
-        state.get_seat_counts()
+        state.get_seat_counts()  # Start recounting under the new rules.
 
     def find_checkout_ids(self, feature: str, user: str, host: str | None) -> list[str]:
-        """Return the ids of a user's checkouts of a feature on ``host``, or on any host if None.
-
-        Scans the whole seat table.
-        """
+        """Scan the table for a user's checkouts of a feature on ``host``, or any host if None."""
         return [grant.id for grant in iter_user_grants(self.state.table, feature, user, host)]
 
     def remove_checkouts(
-        self, wanted: Iterable[str], *, force: bool, now: float
+        self, checkout_ids: Iterable[str], *, force: bool, now: float
     ) -> RequestDecision:
-        """End these checkouts for the administrator, and refuse their ids for a week.
+        """Revoke checkouts for the administrator, with tombstones so clients cannot reclaim them.
 
-        Borrowed seats are freed only with ``force``. The reply lists the checkouts that were
-        ``removed``, and those that stay ``borrowed``. The caller applies and stores the records of
-        the decision.
+        Borrowed seats may still be in use offline, so they are only freed with ``force``. The
+        response lists the checkouts that were ``removed`` and those that remain ``borrowed``. The
+        caller must apply and store the decision's records.
         """
         state = self.state
         body: dict[str, list[object]] = {"removed": [], "borrowed": []}
         ids = []
-        for grant in map(require_grant, filter(None, map(state.table.first_seat, wanted))):
+        for grant in map(require_grant, filter(None, map(state.table.first_seat, checkout_ids))):
             entry = {"holder": grant.holder, "count": grant.count}
             stays = state.is_borrowed(grant, now) and not force
             entry["borrowed"] = bool(grant.borrowed_until)
             body["borrowed" if stays else "removed"].append(entry)
             ids += [] if stays else [grant.id.removeprefix(SUITE_PREFIX)]
         version = state.write_log.next_version
-        records, usage = state.release(ids, now, reason="REMOVED")
+        records, events = state.release(ids, now, reason="REMOVED")
         for record in build_tombstones(state.table, ids, version, state.config.wall_epoch_s + now):
             state.extend_lease(require_grant(record), now)
             records.append(record)
         state.update_indexes(records)
-        return state.build_decision(ApiResponse(status=200, body=body), records, usage)
+        return state.build_decision(ApiResponse(status=200, body=body), records, events)
 
     def summarize_pools(self, now: float) -> list[dict[str, Any]]:
-        """Return the seat counts of each feature, such as how many are licensed, in use and queued.
-
-        Each entry has the form of a feature in the reply to ``/v1/usage``, with empty lists of
-        holders.
-        """
+        """Return each feature's seat counts in the ``/v1/usage`` format, without the holders."""
         return self._create_report_builder(show_ids=False).summarize_pools(now)
 
     def _create_report_builder(self, *, show_ids: bool) -> UsageReportBuilder:
+        """Create a usage report builder. Entries with real checkout IDs bypass the shared cache."""
         state = self.state
         return UsageReportBuilder(
             config=state.config,

@@ -1,8 +1,7 @@
-"""What the master knows during one term, and the steps that several kinds of request share.
+"""The master's state during one term, and the operations that the request handlers share.
 
-Only the seat table is stored. Each new master derives the rest from the table and keeps it in
-memory: when each lease ends, the order of the queues, the groups that share seats, and the counts
-of held seats for MAX and RESERVE.
+Only the seat table is persistent. Each new master derives the rest from it: lease expiry times,
+queue order, sharing groups, and the seat counts for MAX and RESERVE.
 """
 
 from __future__ import annotations
@@ -25,28 +24,23 @@ from palserver.model.problems import ApiResponse
 from palserver.model.seats import Record, SeatGrant, SeatRecord, SeatTable, require_grant
 
 LICENSE_ENDED = "LICENSE ENDED"
-"""The reason in the log for a lease that has outlived its license."""
+"""The reason logged when a lease is revoked because its license has expired."""
 
 
 class MasterTermState:
-    """The seat table during one term of a master, with the indexes and rules that decisions use.
+    """The seat table, its indexes and the licensing rules during one term of a master.
 
-    In all methods, ``now`` is the master's elapsed time in seconds.
+    In all methods, ``now`` is the master's monotonic time in seconds.
 
     Attributes:
-        config: The license and the settings. The master replaces this object after a reread, and
-            when the machine's clock was set.
-        table: The seat table, which is only read here. The master applies the records of each
-            decision to it.
-        grown_ttl_s: Normally 0. When there are so many clients that they need longer to reconnect
-            after a failover, the master sets this to a longer ttl, which leases then get.
-        failover_s: How long a change of master may take.
-        poll_s: How often a queued checkout should ask again.
-        has_cutoff: Whether the server ends held leases some time (``grace_s``) after their license
-            has ended. Otherwise they can be renewed for ever.
-        ends: When each checkout and each place in a queue expires, unless it is renewed.
-        counts: How many seats are held under each MAX, RESERVE and LINGER rule. It is None until
-            `count_seats` is called, and if there is no such rule.
+        config: The license and settings. Replaced after a reread or a system clock change.
+        table: Read-only here. The master applies each decision's records to it.
+        extended_ttl_s: Normally 0. The master sets a longer TTL here when it has so many clients
+            that they need more time to reconnect after a failover.
+        failover_s: The longest expected failover.
+        enforces_license_expiry: Whether leases are revoked ``grace_s`` after their license expires.
+            Otherwise they can be renewed indefinitely.
+        counts: Held seats per MAX, RESERVE and LINGER rule; see `get_seat_counts`.
     """
 
     def __init__(
@@ -60,22 +54,23 @@ class MasterTermState:
         rules: OptionRules | None,
         grace_s: float,
     ) -> None:
+        """Rebuild a newly elected master's in-memory indexes from the stored seat table."""
         self.config = config
         self.table = table
         self.write_log = write_log
         self.rules = rules
-        self.extended_ttl_s = 0.0
+        self.extended_ttl_s = 0.0  # Raised when many clients need longer to reconnect.
         self.failover_s = failover_s
         self.queue_poll_s = timing.queue_poll_interval_s(config.ttl_s)
-        self._grace_s = grace_s
+        self._grace_s = grace_s  # How long leases may outlive their license.
         self.enforces_license_expiry = grace_s != timing.NEVER
         self.groups = SharingGroupIndex(table)
         self.expiry_schedule = LeaseExpirySchedule()
         self._term_started_at = now
-        # A table of 100,000 leases would delay the first answers if all were scheduled here.
+        # Schedule expiry in batches, since 100,000 leases at once would delay the first responses.
         self._unscheduled = list(table.held_checkouts())
         self.queue = CheckoutWaitQueue(self._unscheduled)
-        self.counts: HeldSeatCounts | None = None
+        self.counts: HeldSeatCounts | None = None  # Built on first use.
         self.schedule_inherited_leases()
 
     @property
@@ -89,19 +84,16 @@ class MasterTermState:
         )
 
     def update_indexes(self, records: Sequence[Record]) -> None:
-        """Update the index of shared seats, and the counts for MAX and RESERVE, for new records.
-
-        Call this before the records are applied to the table.
-        """
+        """Update the sharing groups and seat counts. Call this before applying ``records``."""
         self.groups.update(records)
         if self.counts is not None:
             self.counts.update(records)
 
     def get_seat_counts(self) -> HeldSeatCounts | None:
-        """Return the counts of held seats for MAX, RESERVE and LINGER; None without such rules.
+        """Return the held seats per MAX, RESERVE and LINGER rule, or None without such rules.
 
-        The counts are made by a scan of the seat table, once for each options file. For a large
-        table they are incomplete at first, and `LicenseService.expire` continues the scan in steps.
+        The counts are rebuilt whenever the rules change. For a large seat table they start out
+        incomplete, and `LicenseService.expire` finishes the scan in batches.
         """
         if self.rules is None or not self.rules.needs_counts:
             return None
@@ -110,7 +102,7 @@ class MasterTermState:
         return self.counts
 
     def create_planner(self, now: float) -> SeatWritePlanner:
-        """Return a `SeatWritePlanner` that makes the records for the next write to the seat table."""
+        """Create the planner that builds the records for the next write to the seat table."""
         return SeatWritePlanner(
             config=self.config,
             rules=self.rules,
@@ -120,7 +112,7 @@ class MasterTermState:
             wall_s=self.config.wall_epoch_s + now,
         )
 
-    # --- what a reply waits for -------------------------------------------------------------------
+    # --- write dependencies -----------------------------------------------------------------------
 
     def build_decision(
         self,
@@ -129,10 +121,10 @@ class MasterTermState:
         usage_events: Sequence[UsageEvent],
         required_write: int = 0,
     ) -> RequestDecision:
-        """Return a `RequestDecision` whose reply the master sends only after ``records`` are stored.
+        """Build a decision whose response is held back until ``records`` are durably stored.
 
-        If there are no records, the reply may still depend on the records of an earlier decision.
-        ``needs_op`` is then the serial number of the write that stores them, or 0 for none.
+        A response without new records may still depend on an earlier write. In that case, pass that
+        write's sequence number as ``required_write``.
         """
         required_write = self.write_log.next_version.op if records else required_write
         return RequestDecision(
@@ -143,36 +135,35 @@ class MasterTermState:
         )
 
     def get_write_number(self, record: Record) -> int:
-        """Return the serial number of the write that stores ``record`` in the seat table.
+        """Return the write that a response must wait for if it depends on ``record``.
 
-        A reply that depends on the record must wait until that write is done. A record from an
-        earlier term is already stored, so the result is then 0, which means "do not wait".
+        Records from earlier terms are already stored, so they give 0, meaning no wait.
         """
         return record.version.op if record.version.term == self.write_log.term else 0
 
     # --- keeping seats ----------------------------------------------------------------------------
 
     def schedule_inherited_leases(self) -> None:
-        """Set the expiry times of the next `MAX_EXPIRY_CHECKS` leases that this master has taken over.
+        """Schedule expiry for the next batch of leases inherited from the previous master.
 
-        Renewals are not stored, so a new master cannot know when a lease was last renewed. Each
-        lease therefore gets a full ttl from the start of this term. So does each place in a queue.
+        Renewals are not stored, so a new master cannot know when a lease was last renewed. Every
+        lease and queue entry therefore gets a full TTL from the start of this term.
         """
-        some = self._unscheduled[-MAX_EXPIRY_CHECKS:]
+        batch = self._unscheduled[-MAX_EXPIRY_CHECKS:]
         del self._unscheduled[-MAX_EXPIRY_CHECKS:]
-        for seat in some:
+        for seat in batch:
             grant = require_grant(seat)
-            # The seats of a suite end with those of the component.
+            # A suite's seats have no timer; they are released with the feature that took them.
             if grant.id.startswith(SUITE_PREFIX):
                 continue
             if grant.id not in self.expiry_schedule and self.table.first_seat(grant.id):
                 self.extend_lease(grant, self._term_started_at)
 
     def extend_lease(self, grant: SeatGrant, now: float) -> None:
-        """Keep the seats of a checkout, or its place in a queue, for another ttl from ``now``.
+        """Reset the expiry timer of a lease or queue entry to one TTL from ``now``.
 
-        A borrowed seat is instead kept until one ttl after the end of the loan, since the
-        borrower's clock may be behind (B5).
+        For a borrowed seat, the TTL starts when the borrow period ends, because the borrower's
+        clock may be behind.
         """
         lent_s = grant.borrowed_until - grant.granted_at
         # A loan ends at most its own length from now. Suppose that a loan of 3 days was granted
@@ -182,14 +173,11 @@ class MasterTermState:
         self.expiry_schedule.set_expiry(grant.id, since + timing.with_drift_margin_s(grant.ttl_s))
 
     def is_borrowed(self, grant: SeatGrant, now: float) -> bool:
-        """Whether this grant is a loan that has not ended yet."""
+        """Whether ``grant`` is for borrowed seats that have not expired yet."""
         return grant.borrowed_until > self.config.safe_epoch_s + now
 
     def is_within_borrow_period(self, grant: SeatGrant, now: float) -> bool:
-        """Whether this grant is a loan that has begun and has not ended yet.
-
-        A loan that begins in the future was dated by a wrong clock, and does not count.
-        """
+        """Like `is_borrowed`, but false if an incorrect clock dated the grant in the future."""
         return grant.granted_at <= self.config.safe_epoch_s + now < grant.borrowed_until
 
     # --- freeing seats ----------------------------------------------------------------------------
@@ -197,30 +185,30 @@ class MasterTermState:
     def release(
         self, ids: Collection[str], now: float, *, reason: str = "", is_replaced: bool = False
     ) -> tuple[list[Record], list[UsageEvent]]:
-        """End the checkouts ``ids``, and return the records to store and the events to log.
+        """Release the checkouts ``ids``, and return the records to store and the events to log.
 
-        ``reason`` says in the log why they end, such as ``EXPIRED``. Empty means that their clients
-        have returned them, and only then does a LINGER rule apply to the seats.
+        ``reason`` is logged, for example ``EXPIRED``. It is empty for a normal check-in, after
+        which the seats may linger (stay reserved for the same user) until a new timer expires.
 
-        Shared seats normally pass to a remaining sharer. Set ``is_replaced`` to prevent that when a
-        new loan or lease takes over the seats.
+        Shared seats are transferred to a remaining group member, unless ``is_replaced`` indicates
+        that a new checkout takes them over.
         """
         if not ids:
             return [], []
-        seats, usage = self.create_planner(now).plan_release(ids, reason, is_replaced=is_replaced)
+        seats, events = self.create_planner(now).plan_release(ids, reason, is_replaced=is_replaced)
         for checkout_id in ids:
             self.expiry_schedule.discard(checkout_id)
         for seat in seats:
             if seat.grant and is_lingering(seat.grant):
                 self.extend_lease(seat.grant, now)
-        return [*seats], usage
+        return [*seats], events
 
     def leave_queue(
         self, checkout_id: str, reason: str = ""
     ) -> tuple[tuple[SeatRecord, ...], tuple[UsageEvent, ...]]:
-        """Take a checkout out of its queue, and return the records to write and the events to log.
+        """Remove a checkout from its queue, and return the records to store and the events to log.
 
-        Both results are empty if the checkout is not queued. ``reason`` is for the log.
+        Both are empty if the checkout is not queued.
         """
         request = self.queue.remove(checkout_id)
         if request is None:
@@ -230,11 +218,10 @@ class MasterTermState:
         return freed, (request_event("DEQUEUED", request, reason=reason),)
 
     def find_unlicensed_leases(self, ids: Iterable[str], now: float) -> Collection[str]:
-        """Return the ``ids`` of the leases that must end because their license line has ended.
+        """Return the lease ``ids`` to revoke because their license and its grace period expired.
 
-        The server lets a lease go on for a grace time after the end of its line. After that, the
-        lease may stay only if the feature's other lines cover its version and have enough seats for
-        all holders.
+        A lease is spared if the feature's remaining license lines cover its version and have enough
+        seats for all holders.
         """
         if not self.enforces_license_expiry:
             return ()

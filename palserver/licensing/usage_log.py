@@ -1,4 +1,4 @@
-"""The master's log events for grants, returns, denials and queues, and their text (T14)."""
+"""Log events for grants, check-ins, denials and queueing, and their text format (T14)."""
 
 from __future__ import annotations
 
@@ -15,16 +15,14 @@ from palserver.model.seats import SeatGrant, strip_holder_metadata
 
 @fast_dataclass
 class UsageEvent:
-    """Something that happened to a checkout, such as a grant, a return or a denial, for the logs.
+    """A loggable event in the life of a checkout.
 
     Attributes:
-        word: The kind of event, as FLEXnet's debug log names it. OUT is a grant, and IN the end of
-            a checkout.
-        checkout: The request, or the grant.
-        holder: The user, host and so on of the checkout, decoded once for all logs.
-        address: The client's IP address; empty if the seat was stored without it.
-        reason: Why it happened, such as ``EXPIRED``; empty for an ordinary grant or return.
-        details: Further facts, such as the code of a denial or the position in a queue.
+        kind: The event's name in FLEXnet's debug log. OUT is a grant, and IN a release.
+        holder: The checkout's user, host and other fields, decoded once for all logs.
+        address: The client's IP address, or "" if the seat was stored without one.
+        reason: For example ``EXPIRED``. Empty for a normal grant or check-in.
+        details: Additional data, such as a denial's error code or a queue position.
     """
 
     kind: Literal["OUT", "IN", "DENIED", "QUEUED", "DEQUEUED"]
@@ -37,7 +35,7 @@ class UsageEvent:
 
     @property
     def text(self) -> str:
-        """This event as one line of the server's debug log, in FLEXnet's layout."""
+        """The event as a debug log line in FLEXnet's format, such as ``OUT: "CAM" ann@pc1``."""
         holder = self.holder
         count = self.checkout.count
         user, host = (
@@ -47,33 +45,33 @@ class UsageEvent:
         text = f'{self.kind}: "{escape_as_word(self.feature)}" {user}@{host}'
         notes = [f"({count} licenses)"] if count > 1 else []
         if self.reason:
-            # FLEXnet adds a code of its own source; we have none.
+            # FLEXnet follows the error code with an internal minor code, for which we write 0.
             code = self.details.get("code")
             notes.append(f"({self.reason})" if code is None else f"({self.reason}. ({code},0))")
         return f"{text}  {' '.join(notes)}" if notes else text
 
     @property
     def lines(self) -> list[str]:
-        """The lines of the debug log for this event: a main line, and lines with further facts.
+        """The event's debug log lines: one in FLEXnet's format, then any additional details.
 
-        The main line has FLEXnet's layout, which has no place for the end of a loan or for the
-        client's address. These facts get lines of their own. Tools that parse FLEXnet's logs skip
-        those lines.
+        That format has no fields for a borrow period or client address, so they go on separate
+        lines, which FLEXnet log parsers ignore.
         """
         lines = [self.text]
         grant = self.checkout
         if self.kind in {"IN", "DEQUEUED"}:
             return lines
-        who = escape_as_word(f"{self.holder.get('user')}@{self.holder.get('host')}")
+        client = escape_as_word(f"{self.holder.get('user')}@{self.holder.get('host')}")
         if isinstance(grant, SeatGrant) and grant.borrowed_until:
             until = format_utc(grant.borrowed_until)
-            lines.append(f"Loan of {escape_as_word(self.feature)} to {who} until {until}")
+            lines.append(f"Loan of {escape_as_word(self.feature)} to {client} until {until}")
         if address := self.address:
-            lines.append(f"Address of {who} is {escape_as_word(address)}")
+            lines.append(f"Address of {client} is {escape_as_word(address)}")
+        # Frequent denials are aggregated, per client or per address. Report how many this covers.
         if repeats := self.details.get("repeats"):
-            lines.append(f"The denial of {who} stands for {repeats} since it was last logged")
+            lines.append(f"The denial of {client} stands for {repeats} since it was last logged")
         if others := self.details.get("others"):
-            lines.append(f"The denial of {who} stands for {others} of any name at that address")
+            lines.append(f"The denial of {client} stands for {others} of any name at that address")
         return lines
 
 
@@ -84,7 +82,7 @@ def request_event(
     reason: str = "",
     **details: object,
 ) -> UsageEvent:
-    """Return the log event for a request, such as its denial or its entry into a queue."""
+    """Build the log event for a checkout request, for example when it is denied or queued."""
     return UsageEvent(
         kind=kind,
         feature=request.feature,
@@ -105,10 +103,10 @@ def seat_event(
     seats: int,
     reason: str = "",
 ) -> UsageEvent:
-    """Return the log event for a grant (OUT) or for the end of a checkout (IN).
+    """Build the log event for a grant (OUT) or a release (IN).
 
-    ``seats`` is how many seats this takes or frees. That is less than the checkout's count if it
-    shares seats with other checkouts.
+    ``seats`` is the number actually taken or freed. It is only recorded if it differs from the
+    checkout's count, which happens when seats are shared.
     """
     details = {"seq": seq} if seats == grant.count else {"seq": seq, "seats": seats}
     client = grant.holder_with_metadata

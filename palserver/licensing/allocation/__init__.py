@@ -1,1 +1,8 @@
-"""Select the seats for a checkout, and plan the records to store."""
+"""Select the seats for a checkout, and plan the records to store.
+
+- `eligibility` finds the seats that a checkout could use if the pool were empty.
+- `allocator` decides whether it gets seats now, using the next two modules.
+- `free_seats` counts the seats that remain after reservations and queued checkouts.
+- `seat_selector` picks the seat indexes, relocating other holders if necessary.
+- `write_planner` turns the result into seat table records.
+"""

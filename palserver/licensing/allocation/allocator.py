@@ -1,9 +1,8 @@
-"""Decide whether a checkout gets seats now, and which seats. Changes nothing.
+"""Decide whether a checkout gets seats now, and which ones, without changing any state.
 
-`eligibility` has said which seats the checkout could take in an empty pool. This module also takes
-into account who holds seats now. A checkout shares the seats of its group (DUP_GROUP) if it can.
-Otherwise it must pass MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkouts
-ahead of it in the queue.
+`eligibility` finds the seats that a checkout could use in an empty pool; this module accounts for
+the current holders. A checkout shares its group's seats (DUP_GROUP) if possible. Otherwise it must
+satisfy MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkouts queued before it.
 """
 
 from __future__ import annotations
@@ -61,22 +60,19 @@ from palserver.model.seats import SeatGrant, SeatRecord, SeatTable, require_gran
 
 @fast_dataclass
 class SeatAllocation:
-    """The plan of which seats of one feature a checkout gets, and of what changes for others.
+    """The seats that a checkout will get in one pool, and the resulting changes for other holders.
 
-    A checkout of a suite's component has two such plans: one for the component's seats, and one for
-    the suite's seats.
+    A checkout of a suite component has two allocations: one for the component, one for the suite.
 
     Attributes:
-        indexes: The numbers of the seats that the checkout takes. The list is empty if the checkout
-            only shares seats that its group already holds.
-        group: The name of the checkout's group under DUP_GROUP; empty if it shares no seats.
-        owner: If the checkout joins an existing group, the first seat record of that group's owner.
-            Otherwise None.
-        left: The numbers of the seats that the group gives up. For example, a group gives up its
-            seat for version 1.0 when it takes a seat for 2.0 instead.
-        moves: The moves of other holders that free the seats in ``indexes``.
-        regrouped: The records of other checkouts that must be stored anew as sharers in ``group``,
-            for example because the group's name changes.
+        seat_indexes: The seats to take. Empty if the checkout only shares its group's seats.
+        group: The name of the sharing group (DUP_GROUP), or "" if the seats cannot be shared.
+        group_owner: The first seat record of the owner, if the checkout joins an existing group.
+        released_indexes: The seats that the group releases, such as a version 1.0 seat that it
+            exchanges for a 2.0 seat.
+        relocations: The moves of other holders that make ``seat_indexes`` available.
+        regrouped_members: Records of other checkouts to rewrite as members of ``group``, for
+            example because the group is renamed.
     """
 
     request: Checkout
@@ -89,19 +85,15 @@ class SeatAllocation:
 
     @property
     def net_new_seats(self) -> int:
-        """The number of seats that the checkout takes, minus the seats that its group gives up.
-
-        Nothing is subtracted unless the checkout joins an existing group.
-        """
+        """The number of seats taken, less those released by the group that the checkout joins."""
         return len(self.seat_indexes) - (len(self.released_indexes) if self.group_owner else 0)
 
 
 @fast_dataclass
 class SeatAllocator:
-    """Finds the seats for a checkout, given the holders and the queue at the time ``wall_s``.
+    """Allocates seats to a checkout, given the holders and queues at Unix time ``wall_s``.
 
-    ``counts`` says how many seats are held under each MAX, RESERVE and LINGER rule. It is None if
-    the options file has no such rule.
+    ``counts`` is None if the options file has no MAX, RESERVE or LINGER rule.
     """
 
     config: NodeConfig
@@ -115,14 +107,12 @@ class SeatAllocator:
     def plan(
         self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
     ) -> list[SeatAllocation] | ApiResponse:
-        """Choose the seats that a new checkout gets now, or return the refusal.
+        """Allocate seats for a new checkout, or return an error response.
 
-        The list has one `SeatAllocation` for the feature's seats. If these seats are licensed through a
-        suite, it has a second `SeatAllocation` for the suite's seats.
-
-        ``eligible`` has the seats that the checkout may take, by the name of the suite that
-        licenses them; "" stands for no suite. All seats come from one entry. The entry that uses up
-        the fewest free seats is chosen, but the winner of rival orders is preferred to its rivals.
+        A feature may be licensed on its own and through suites (product bundles). ``eligible`` maps
+        each suite name, or "" for none, to the seats it offers. All seats must come from one of
+        these alternatives, so try each and pick the cheapest; the first wins a tie. The result has
+        an allocation for the feature, followed by one for the suite, if any.
         """
         ways = [
             self._allocate_feature_and_suite(request, suite, spans)
@@ -150,10 +140,7 @@ class SeatAllocator:
         return max(refusals, key=lambda refusal: refusal.status)
 
     def _uses_non_preferred_order(self, allocation: SeatAllocation) -> bool:
-        """Whether ``allocation`` gives anybody a seat of a rival, a license line that did not win.
-
-        Both the checkout's own seats and the new seats of holders who make way are looked at.
-        """
+        """Whether the checkout or a relocated holder gets a seat from a non-preferred order."""
         filled = [
             *allocation.seat_indexes,
             *(index for seat, index in allocation.relocations if seat.grant),
@@ -165,19 +152,11 @@ class SeatAllocator:
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
     ) -> list[SeatAllocation] | ApiResponse | None:
-        """Plan how a checkout takes over the seats of the checkout ``request.replaces`` (B7).
+        """Plan how a checkout takes over the seats of the checkout ``request.replaces``.
 
-        In this way a lease becomes a loan, a loan becomes a lease, or a loan is extended. No free
-        seat is needed for that. ``eligible`` has the seats that ``request`` may take, by suite.
-
-        The result is an `SeatAllocation` for the feature and one for its suite if it has one, or else a
-        refusal. None tells the caller to treat ``request`` as an ordinary new checkout. There are
-        three such cases:
-
-        - The seats of the replaced checkout cannot be taken over.
-        - ``request`` is for a lease that can share the seats of an existing group (DUP_GROUP).
-        - ``request`` is for a loan of seats that other programs share, and free seats could be
-          borrowed for longer.
+        This lets a client borrow its leased seat, turn a borrowed seat back into a lease, or extend
+        a borrow period, even if the pool is full (B7). ``eligible`` and the result are as for
+        `plan`, except that None tells the caller to handle the request as a regular checkout.
         """
         if not request.for_s:
             usual = self.plan(request, eligible)
@@ -209,7 +188,7 @@ class SeatAllocator:
         return allocations
 
     def _compute_borrow_expiry(self, allocations: list[SeatAllocation]) -> float:
-        """Return when a loan of these seats would end, in seconds since 1970."""
+        """Return the Unix time until which all of these seats could be borrowed."""
         ends = []
         for each in allocations:
             lines = lines_for_seats(self._licensed_spans(each.request.feature), each.seat_indexes)
@@ -219,14 +198,11 @@ class SeatAllocator:
     def _convert_seats(
         self, request: Checkout, spans: list[SeatSpan], held: list[SeatRecord]
     ) -> SeatAllocation | ApiResponse | None:
-        """Plan how ``request`` takes over the seats ``held`` of the lease or loan that it replaces.
+        """Plan how ``request`` takes over the ``held`` seats of the checkout that it replaces.
 
-        ``spans`` are the seats of the pool that ``request`` may take. A held seat may be exchanged
-        for a free seat, for example if a loan is requested and the seat's license line lacks
-        BORROW.
-
-        The result is a refusal if MAX or BORROW_LOWWATER forbids the request. It is None if the
-        seats cannot be taken over for another reason.
+        ``spans`` are the seats it is eligible for. A held seat may be exchanged for a free one, for
+        example if its license line does not allow borrowing. Return an error if MAX or
+        BORROW_LOWWATER forbids the request, or None if the takeover fails for another reason.
         """
         feature = request.feature
         if not held or get_feature(held[0]) != feature:
@@ -237,63 +213,61 @@ class SeatAllocator:
         licensed = self._licensed_spans(feature)
         if not self._fits_license_after_conversion(request, grant, licensed):
             return None
-        # No further seat is taken, so MAX refuses only a holder who is already above its limit.
-        if refused := self._check_usage_limits(replace(request, count=0)):
-            return refused
-        lent = 0 if grant.borrowed_until else request.count
-        if refused := self._check_borrow_lowwater(replace(request, count=lent), licensed):
-            return refused
+        # No additional seat is taken, so MAX only denies a holder who is already over the limit.
+        if error := self._check_usage_limits(replace(request, count=0)):
+            return error
+        newly_borrowed = 0 if grant.borrowed_until else request.count
+        if error := self._check_borrow_lowwater(replace(request, count=newly_borrowed), licensed):
+            return error
         if self.groups.is_shared(held[0]):
             return self._convert_shared_seats(request, spans, grant)
         if request.for_s:
-            # An extension needs seats that may be borrowed until the end of the earlier loan.
+            # When a borrow period is extended, the seats must last at least until its current end.
             request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
         spans = sorted(spans, key=lambda span: borrow_shortfall_s(span.line, request, self.wall_s))
-        own = [seat.index for seat in held]
-        choice = self._create_selector(request, licensed, spans, own)
-        seats = [
-            chain(choice.reusable_seats_in([span]), self.table.free_indexes(feature, span.seats))
+        held_indexes = [seat.index for seat in held]
+        selector = self._create_selector(request, licensed, spans, held_indexes)
+        candidates = [
+            chain(selector.reusable_seats_in([span]), self.table.free_indexes(feature, span.seats))
             for span in spans
         ]
-        found = choice.select(chain(*seats), request.count)
-        if found is None:
+        selection = selector.select(chain(*candidates), request.count)
+        if selection is None:
             return None
         may_share = request.may_share and not request.for_s
-        group = self._choose_group_name(request, spans, found[0]) if may_share else ""
+        group = self._choose_group_name(request, spans, selection[0]) if may_share else ""
         return SeatAllocation(
-            request=request, seat_indexes=found[0], relocations=found[1], group=group
+            request=request, seat_indexes=selection[0], relocations=selection[1], group=group
         )
 
     def _fits_license_after_conversion(
         self, request: Checkout, replaced: SeatGrant, licensed: list[SeatSpan]
     ) -> bool:
-        """Whether ``request`` can take over the seats of ``replaced`` within the licensed count.
+        """Whether the license has room for ``request`` once ``replaced`` has released its seats.
 
-        A new license may have fewer seats than are held. For example, 5 seats are held and the new
-        license has 3. The result is then False, because no seat would be free even if the checkout
-        ``replaced`` returned its seat.
+        This can be false after a license shrinks: if 5 seats are held and the new license has only
+        3, releasing one does not make a seat available.
         """
-        owner = self.groups.owner(replaced.group)
-        grant = require_grant(owner) if owner else replaced
-        # The sharers that stay on these seats may run a higher version.
+        group_owner = self.groups.owner(replaced.group)
+        grant = require_grant(group_owner) if group_owner else replaced
+        # Other checkouts may keep sharing these seats, so check for the highest version in use.
         versions = [version for version, _ in self.groups.group_usage_by_version(grant)]
         if self.groups.count_members(replaced.group):
             request = replace(request, version=max(request.version, *versions, key=version_key))
-        free_seats = FreeSeatCounter(self.table, self.groups, request.feature, licensed, None)
-        free_seats.count_as_free(grant)
-        return free_seats.get_availability(request).free >= grant.count
+        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, None)
+        counter.count_as_free(grant)
+        return counter.get_availability(request).free >= grant.count
 
     def _convert_shared_seats(
         self, request: Checkout, spans: list[SeatSpan], replaced: SeatGrant
     ) -> SeatAllocation | None:
-        """Plan how a loan or lease takes over seats that several checkouts share (DUP_GROUP).
+        """Plan how ``request`` takes over the seats that ``replaced`` shares with other checkouts.
 
-        For example, a user's two programs share one seat, and the first program borrows it.
-        ``request`` is then the request for the loan, and ``replaced`` is the first program's lease.
-        The loan becomes the owner of the seat, and the second program goes on sharing it.
+        For example, two applications share a seat (DUP_GROUP) and the first one borrows it. The
+        borrow becomes the seat's owner, and the second application continues to share it.
 
-        ``spans`` are the seats that ``request`` may take. The result is None if the seats cannot be
-        taken over, for example because another user shares them.
+        ``spans`` are the seats that ``request`` is eligible for. Return None if the takeover is not
+        possible, for example because another user shares the seats.
         """
         owner = self.groups.owner(replaced.group)
         others = self.groups.other_checkouts(replaced)
@@ -301,30 +275,31 @@ class SeatAllocator:
             return None
         if len(others) > MAX_REGROUPED_MEMBERS:
             return None
-        # A borrowed seat is on one computer only, so only leases of the same user and host may go
-        # on sharing it.
+        # A borrowed seat is tied to one computer, so only the same user and host may share it.
         for other in map(require_grant, others):
             if other.borrowed_until or not is_same_user_and_host(request, other):
                 return None
         licensed = self._licensed_spans(request.feature)
         held = sorted(seat.index for seat in self.table.seats_held_by(require_grant(owner).id))
-        if unfit := [index for index in held if not any(index in e.seats for e in spans)]:
-            former = lines_for_seats(licensed, unfit)
+        if ineligible := [
+            index for index in held if not any(index in span.seats for span in spans)
+        ]:
+            current_lines = lines_for_seats(licensed, ineligible)
             spans = [
                 span
-                for span in self._filter_spans_for_group(spans, former, others)
-                if all(span.line.shared_by == line.shared_by for line in former)
-                and all(covers_version(span.line, require_grant(each).version) for each in others)
+                for span in self._filter_spans_for_group(spans, current_lines, others)
+                if all(span.line.shared_by == line.shared_by for line in current_lines)
+                and all(covers_version(span.line, require_grant(seat).version) for seat in others)
             ]
-        choice = self._create_selector(request, licensed, spans, held, require_grant(owner))
-        found = spans and choice.select(
-            chain(choice.reusable_seats_in(spans), choice.iter_free_seats()), request.count
+        selector = self._create_selector(request, licensed, spans, held, require_grant(owner))
+        selection = spans and selector.select(
+            chain(selector.reusable_seats_in(spans), selector.iter_free_seats()), request.count
         )
-        if not found:
+        if not selection:
             return None
-        indexes, moves = found
-        # A loan serves any display of its user's computer. A program on a second display could use
-        # it while the sharers use the same seat, for which this line demands two seats.
+        indexes, relocations = selection
+        # A borrowed seat works on any display of its computer. If the license requires one seat per
+        # display, a second display could then use it alongside the group members.
         if any("display" in (line.shared_by or ()) for line in lines_for_seats(spans, indexes)):
             return None
         may_share = request.may_share and not request.for_s
@@ -334,18 +309,17 @@ class SeatAllocator:
             seat_indexes=indexes,
             group=group or borrowed_group_name(request.id),
             released_indexes=sorted({*held} - {*indexes}),
-            relocations=moves,
+            relocations=relocations,
             regrouped_members=others,
         )
 
     def _split_by_pool(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
     ) -> list[tuple[Checkout, list[SeatSpan]]] | ApiResponse:
-        """Split a checkout into a request for its feature and a request for the seats of ``suite``.
+        """Return a ``(request, eligible seats)`` pair for each pool that a checkout draws from.
 
-        Each request is returned with the seats that it may take. The feature's request gets
-        ``spans``. An empty ``suite`` means that the feature needs no suite, and the list then has
-        only the feature's request. The result is a refusal if the client may not use the suite.
+        A feature that is licensed through a suite (a product bundle) also consumes a seat of the
+        suite. ``suite`` is "" otherwise. Return an error if the client may not use the suite.
         """
         parts = [(request, spans)]
         if suite:
@@ -360,18 +334,16 @@ class SeatAllocator:
     def _allocate_feature_and_suite(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
     ) -> list[SeatAllocation] | ApiResponse:
-        """Choose the seats of a checkout's feature, and the seats that it needs of ``suite``.
+        """Allocate seats for a feature and, if ``suite`` is set, for the suite that licenses it.
 
-        The list has an `SeatAllocation` for the feature, with seats from ``spans``, and a second
-        `SeatAllocation` for the suite. An empty ``suite`` means that the feature needs no suite, and
-        the list then has one entry. The result is a refusal if the checkout cannot get all of these
-        seats now.
+        ``spans`` are the feature's eligible seat ranges. The checkout needs both allocations, so
+        the first error is returned if either fails.
         """
-        parts = self._split_by_pool(request, suite, spans)
-        if isinstance(parts, ApiResponse):
-            return parts
+        pool_requests = self._split_by_pool(request, suite, spans)
+        if isinstance(pool_requests, ApiResponse):
+            return pool_requests
         allocations = []
-        for part in parts:
+        for part in pool_requests:
             allocation = self._allocate_in_pool(*part)
             if isinstance(allocation, ApiResponse):
                 return allocation
@@ -381,64 +353,64 @@ class SeatAllocator:
     def _allocate_in_pool(
         self, request: Checkout, spans: list[SeatSpan]
     ) -> SeatAllocation | ApiResponse:
-        """Plan the seats of a checkout in one pool, or return the refusal.
+        """Allocate a checkout's seats from the ``spans`` of one pool, or return an error response.
 
-        The checkout shares the seats of its group (DUP_GROUP) if possible, and otherwise takes
-        seats of its own.
+        To use as few seats as possible, first try to share an existing group's seats (DUP_GROUP),
+        then to expand such a group, and only then take separate seats.
         """
-        sharing: dict[tuple[str, ...], list[SeatSpan]] = {}
+        shareable_spans: dict[tuple[str, ...], list[SeatSpan]] = {}
         for span in spans if request.may_share and not request.for_s else ():
             if span.line.shared_by is not None:
-                sharing.setdefault(span.line.shared_by, []).append(span)
-        # A checkout of 3 seats under a MAX of 2 is refused even if its group already holds 3.
-        if sharing and (alone := self._check_max_rules(request, None)):
-            return alone
-        pool = self.config.lines.get(request.feature, ())
-        groups = [
-            (owner, shared)
-            for shared in sharing.values()
+                shareable_spans.setdefault(span.line.shared_by, []).append(span)
+        # MAX also limits the request itself, even if its group already holds enough seats.
+        if shareable_spans and (max_error := self._check_max_rules(request, None)):
+            return max_error
+        pool_lines = self.config.lines.get(request.feature, ())
+        joinable_groups = [
+            (owner, group_spans)
+            for group_spans in shareable_spans.values()
             for owner in self.groups.find_joinable_owners(
-                request.feature, shared[0].line, pool, request.holder
+                request.feature, group_spans[0].line, pool_lines, request.holder
             )
         ]
-        for owner, shared in groups:
-            if self._group_seats_suffice(request, owner, shared):
+        for owner, group_spans in joinable_groups:
+            if self._group_seats_suffice(request, owner, group_spans):
                 group = require_grant(owner).group
                 return SeatAllocation(
                     request=request, seat_indexes=[], group=group, group_owner=owner
                 )
-        refused = None
-        for owner, shared in groups:
-            joined = self._expand_group(request, owner, shared)
-            if isinstance(joined, SeatAllocation):
-                return joined
-            refused = joined
+        group_error = None
+        for owner, group_spans in joinable_groups:
+            expansion = self._expand_group(request, owner, group_spans)
+            if isinstance(expansion, SeatAllocation):
+                return expansion
+            group_error = expansion
         allocation = self._allocate_new_seats(request, spans)
         if isinstance(allocation, ApiResponse):
-            return refused or allocation
-        if sharing:
+            return group_error or allocation
+        if shareable_spans:
             return replace(
                 allocation, group=self._choose_group_name(request, spans, allocation.seat_indexes)
             )
         return allocation
 
     def _group_seats_suffice(
-        self, request: Checkout, owner: SeatRecord, spans: list[SeatSpan]
+        self, request: Checkout, owner: SeatRecord, eligible: list[SeatSpan]
     ) -> bool:
-        """Whether a checkout can share the seats of a group without any change to these seats.
+        """Whether a checkout can share the seats that a group's ``owner`` holds, without changes.
 
-        ``owner`` is a seat record of the group's owner, and ``spans`` are the seats that the
-        checkout may use. The group must hold at least as many seats as the checkout asks for. It
-        must also already run a version that needs such seats. For example, if the group runs only
-        1.0, the result for a checkout of 2.0 is False, even if the group's seat is licensed for
-        2.0.
+        Seats count against the license by the version that runs on them. A group that only runs 1.0
+        therefore does not suffice for 2.0, even if its seat is licensed for 2.0: the caller must
+        first check that the license has room for another 2.0 user.
         """
         grant = require_grant(owner)
-        others = [span.line for span in self._licensed_spans(request.feature) if span not in spans]
+        others = [
+            span.line for span in self._licensed_spans(request.feature) if span not in eligible
+        ]
         if request.id.startswith(SUITE_PREFIX) and others:
             # The seat of a suite is recorded without a version. Only its number tells its line.
             seats = self.table.seats_held_by(grant.id)
-            return sum(any(e.index in s.seats for s in spans) for e in seats) >= request.count
+            return sum(any(e.index in s.seats for s in eligible) for e in seats) >= request.count
         # A group that runs 1.0 is counted as a user of 1.0, whichever seat it holds. `_join` must
         # check that the license has room for one more user of 2.0.
         too_old = [line for line in others if not covers_version(line, request.version)]
@@ -451,14 +423,11 @@ class SeatAllocator:
     def _expand_group(
         self, request: Checkout, owner: SeatRecord, spans: list[SeatSpan]
     ) -> SeatAllocation | ApiResponse | None:
-        """Plan how a checkout joins a group that has too few seats, or seats of too low a version.
+        """Add or upgrade a sharing group's seats so that a checkout can join the group.
 
-        ``owner`` is a seat record of the group's owner. The group takes further seats from
-        ``spans``, or exchanges its seats for them. For example, a user runs 1.0 on a seat for 1.0,
-        and then starts 2.0. The group gives up its seat, and both programs share a seat for 2.0.
-
-        The result is a refusal if the group cannot get the seats now. It is None if no license line
-        suits all checkouts of the group.
+        For example, a user runs 1.0 on a 1.0 seat and then starts 2.0. The group releases its seat,
+        and both applications share a 2.0 seat from ``spans``. Return an error if the seats are not
+        available now, or None if no license line suits the whole group.
         """
         grant = require_grant(owner)
         licensed = self._licensed_spans(request.feature)
@@ -467,48 +436,48 @@ class SeatAllocator:
             versions = [version_key(line.version) for line in lines_for_seats(licensed, [index])]
             return any(index in span.seats for span in spans), versions
 
-        held = sorted((e.index for e in self.table.seats_held_by(grant.id)), key=rank, reverse=True)
-        offered = held[: request.count]
-        # The records of a very large group, as under DUP_GROUP=SITE, do not fit into one write. So
-        # that group keeps its name, and its sharers keep their stored end dates.
-        is_small = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
-        sharers = self.groups.members(grant.group) if is_small else []
-        if unfit := sorted(index for index in offered if not rank(index)[0]):
+        held = sorted(
+            (seat.index for seat in self.table.seats_held_by(grant.id)), key=rank, reverse=True
+        )
+        to_share = held[: request.count]
+        # A very large group (as with DUP_GROUP=SITE) cannot be rewritten in a single write, so it
+        # keeps its name and its members keep their stored expiry dates.
+        can_rewrite = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
+        members = self.groups.members(grant.group) if can_rewrite else []
+        if ineligible := sorted(index for index in to_share if not rank(index)[0]):
             spans = self._filter_spans_for_group(
-                spans, lines_for_seats(licensed, unfit), [owner, *sharers]
+                spans, lines_for_seats(licensed, ineligible), [owner, *members]
             )
             if not spans:
                 return None
-        taken = self._allocate_new_seats(request, spans, grant, offered)
-        if isinstance(taken, ApiResponse):
-            return taken
-        left = [index for index in offered if index not in taken.seat_indexes]
-        seats = sorted({*held, *taken.seat_indexes} - {*left})
-        group = (is_small and self._choose_group_name(request, licensed, seats)) or grant.group
+        allocation = self._allocate_new_seats(request, spans, grant, to_share)
+        if isinstance(allocation, ApiResponse):
+            return allocation
+        released = [index for index in to_share if index not in allocation.seat_indexes]
+        seats = sorted({*held, *allocation.seat_indexes} - {*released})
+        group = (can_rewrite and self._choose_group_name(request, licensed, seats)) or grant.group
         return replace(
-            taken,
-            seat_indexes=[index for index in taken.seat_indexes if index not in held],
+            allocation,
+            seat_indexes=[index for index in allocation.seat_indexes if index not in held],
             group=group,
             group_owner=owner,
-            released_indexes=left,
-            regrouped_members=sharers if left or group != grant.group else (),
+            released_indexes=released,
+            regrouped_members=members if released or group != grant.group else (),
         )
 
     def _filter_spans_for_group(
-        self, spans: list[SeatSpan], former: list[PoolLine], members: list[SeatRecord]
+        self, spans: list[SeatSpan], current_lines: list[PoolLine], members: list[SeatRecord]
     ) -> list[SeatSpan]:
-        """Return the ``spans`` to which a group of checkouts may move from the lines ``former``.
+        """Return the seat ranges that a sharing group can move to without affecting its members.
 
-        ``members`` are the records of the group's checkouts. Their programs keep running, and must
-        not notice the move. So a span qualifies only if it has the same VENDOR_STRING as the
-        license lines ``former``. If the group shares seats of a suite, the span must also license
-        the versions of the components that the programs run.
+        Their applications keep running, so the new license line must have the same VENDOR_STRING as
+        the current ones. For suite seats, it must also cover the component versions in use.
         """
         of_suite = [e for e in map(require_grant, members) if e.id.startswith(SUITE_PREFIX)]
         return [
             span
             for span in spans
-            if all(line.vendor_string == span.line.vendor_string for line in former)
+            if all(line.vendor_string == span.line.vendor_string for line in current_lines)
             and all(
                 line_covers_grant(span.line, grant, self.table, self.config.lines)
                 for grant in of_suite
@@ -518,41 +487,39 @@ class SeatAllocator:
     def _choose_group_name(
         self, request: Checkout, spans: list[SeatSpan], indexes: list[int]
     ) -> str:
-        """Return a name for a new group in which other checkouts can share the seats ``indexes``.
+        """Name a new sharing group, so that later checkouts can share the seats at ``indexes``.
 
-        An empty result means that no new group can be formed. That is so unless all license lines
-        of these seats have one and the same DUP_GROUP. It is also so if the name is already in use.
+        Return "" if no group can be formed: the seats' license lines must all have the same sharing
+        rule (DUP_GROUP), and the name must not be in use.
         """
         lines = lines_for_seats(spans, indexes)
-        lowest = min(lines, key=lambda line: version_key(line.version))
-        group = group_name(request.feature, lowest, request.holder)
-        is_alike = all(line.shared_by == lowest.shared_by for line in lines)
-        return group if is_alike and self.groups.owner(group) is None else ""
+        oldest_line = min(lines, key=lambda line: version_key(line.version))
+        name = group_name(request.feature, oldest_line, request.holder)
+        same_sharing_rule = all(line.shared_by == oldest_line.shared_by for line in lines)
+        return name if same_sharing_rule and self.groups.owner(name) is None else ""
 
     def _allocate_new_seats(
         self,
         request: Checkout,
         spans: list[SeatSpan],
         owner: SeatGrant | None = None,
-        offered: Sequence[int] = (),
+        to_share: Sequence[int] = (),
     ) -> SeatAllocation | ApiResponse:
-        """Choose the seats of a checkout in one pool, or return the refusal.
+        """Allocate seats in one pool, subject to MAX, RESERVE, BORROW_LOWWATER and the queue.
 
-        Seats that the checkout's group already holds are chosen first, then seats that linger for
-        the checkout's user and host, and then free seats. The checkout is refused if too few seats
-        are left, or if MAX, RESERVE or BORROW_LOWWATER forbids it.
+        Seats that the checkout's group already holds are used first, then seats that linger for the
+        same user and host, then free seats. Return an error response if there are too few.
 
         Args:
             request: The checkout.
-            spans: The seats that the checkout may take.
-            owner: If the checkout joins a group (DUP_GROUP), the grant of that group's owner.
-            offered: The numbers of the group's seats that the checkout is to share. A seat that is
-                not in ``spans`` is exchanged for a seat that is.
+            spans: The seats that it is eligible for.
+            owner: The grant of the group's owner, if the checkout joins a group (DUP_GROUP).
+            to_share: The group's seats that it will share. Any outside ``spans`` are exchanged.
         """
         feature = request.feature
         counts = self.counts
         licensed = self._licensed_spans(feature)
-        added = replace(request, count=request.count - len(offered)) if offered else request
+        added = replace(request, count=request.count - len(to_share)) if to_share else request
         own: list[int] = []
         if refused := self._check_usage_limits(added) or self._check_borrow_lowwater(
             added, licensed
@@ -584,8 +551,8 @@ class SeatAllocator:
             is_allowed = is_allowed and free_seats.has_seats_for_version(
                 request, offer.reserved_for_others
             )
-        choice = self._create_selector(request, licensed, spans, [*offered, *own], owner)
-        kept = [index for index in offered if any(index in span.seats for span in spans)]
+        choice = self._create_selector(request, licensed, spans, [*to_share, *own], owner)
+        kept = [index for index in to_share if any(index in span.seats for span in spans)]
         seats = chain(kept, own, choice.iter_free_seats(offer.reserved_for_others))
         if is_allowed and (found := choice.select(seats, request.count)):
             return SeatAllocation(request=request, seat_indexes=found[0], relocations=found[1])
@@ -595,61 +562,63 @@ class SeatAllocator:
         self,
         request: Checkout,
         licensed: list[SeatSpan],
-        fitting: list[SeatSpan],
-        own: list[int],
-        owner: SeatGrant | None = None,
+        eligible: list[SeatSpan],
+        reusable_indexes: list[int],
+        group_owner: SeatGrant | None = None,
     ) -> SeatSelector:
+        """Create the selector that picks specific seats for ``request`` from the eligible ones."""
         return SeatSelector(
             table=self.table,
             groups=self.groups,
             lines=self.config.lines,
             feature=request.feature,
+            # The holder is only needed to name a sharing group, which a borrow never starts.
             holder=None if request.for_s else request.holder,
             licensed=licensed,
-            eligible=fitting,
-            reusable_indexes=own,
-            joined_group=owner.group if owner else "",
+            eligible=eligible,
+            reusable_indexes=reusable_indexes,
+            joined_group=group_owner.group if group_owner else "",
         )
 
     def _licensed_spans(self, feature: str) -> list[SeatSpan]:
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
-    def _pool_full_error(self, request: Checkout, choice: SeatSelector) -> ApiResponse:
-        """Return the refusal that says how many seats of a full pool are in use.
+    def _pool_full_error(self, request: Checkout, selector: SeatSelector) -> ApiResponse:
+        """Build the error for a full pool, reporting how many seats are in use.
 
-        Only seats that fit the request are counted, for example the seats for version 2.0.
+        If only some seats suit the request, such as those for version 2.0, only they are counted.
         """
         feature = request.feature
-        fitting = ""
-        total = count_seats(choice.licensed)
+        qualifier = ""
+        total = count_seats(selector.licensed)
         in_use = self.table.seats_in_use(feature)
-        if (that_fit := count_seats(choice.eligible, choice.licensed)) < total:
-            total = that_fit
-            fitting = describe_seat_requirements(request)
-            free = sum(self.table.count_free(feature, span.seats) for span in choice.eligible)
+        if (eligible_total := count_seats(selector.eligible, selector.licensed)) < total:
+            total = eligible_total
+            qualifier = describe_seat_requirements(request)
+            free = sum(self.table.count_free(feature, span.seats) for span in selector.eligible)
             offer = FreeSeatCounter(
-                self.table, self.groups, feature, choice.licensed, None
+                self.table, self.groups, feature, selector.licensed, None
             ).get_availability(request)
             in_use = total - max(0, min(free, offer.free))
         detail = (
-            f"{in_use} of {total} seats of {feature!r}{fitting} are in use,"
-            f" {self.queue.length(feature)} checkouts are queued; {request.count} were requested."
+            f"{in_use} of {total} seats of {feature!r}{qualifier} are in use"
+            f" (seats requested: {request.count}, checkouts queued: {self.queue.length(feature)})."
         )
         return self._retryable_error(
             "seats-taken", detail, feature=feature, in_use=in_use, total=total
         )
 
     def _seats_reserved_error(
-        self, request: Checkout, offer: SeatAvailability, licensed: list[SeatSpan]
+        self, request: Checkout, available: SeatAvailability, licensed: list[SeatSpan]
     ) -> ApiResponse:
-        """Refuse because RESERVE keeps the free seats for others."""
+        """Build the error for a checkout that fails because free seats are reserved for others."""
         feature = request.feature
         total = count_seats(licensed)
         line = self.counts.reservations(feature).first_unused_line() if self.counts else 0
         detail = (
-            f"{offer.free} seats of {feature!r} are free, {offer.free - offer.allowed} of them"
-            f" reserved for others (first by line {line} of the options file);"
-            f" {request.count} were requested."
+            f"{available.free - available.allowed} of {available.free} free seats of {feature!r}"
+            f" are reserved for others (seats requested: {request.count}). The first unused"
+            f" reservation is on line {line} of the options file."
         )
         in_use = self.table.seats_in_use(feature)
         return self._retryable_error(
@@ -657,13 +626,11 @@ class SeatAllocator:
         )
 
     def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
-        """Yield the queued checkouts that are ahead of ``request`` and need seats of its pool.
+        """Yield the checkouts that were queued before ``request`` and compete for the same pool.
 
-        A queued checkout is skipped while MAX or RESERVE forbids it, so that it does not hold up
-        the checkouts behind it.
-
-        If the pool is a suite, checkouts that are queued for a component of the suite need its
-        seats too. Each is yielded as a copy that names the suite as its feature.
+        Those that MAX or RESERVE currently blocks are skipped, to avoid head-of-line blocking. If
+        the pool is a suite (a product bundle), checkouts of its components compete for it too, and
+        are yielded as requests for the suite.
         """
         if not self.queue.by_feature:
             return
@@ -679,16 +646,15 @@ class SeatAllocator:
                     yield other if feature == pool else replace(other, feature=pool, version="0")
 
     def _queue_order(self, checkout_id: str) -> float:
-        """Return a checkout's sort key in the queue, lowest first; infinite if it is not queued."""
-        place = self.table.first_seat(QUEUED_PREFIX + checkout_id)
-        return place.seq if place else inf
+        """Return a queued checkout's sequence number, or infinity if it is not queued."""
+        record = self.table.first_seat(QUEUED_PREFIX + checkout_id)
+        return record.seq if record else inf
 
     def _is_blocked_by_rules(self, request: Checkout, suites: list[str]) -> bool:
-        """Whether a MAX or RESERVE rule keeps the queued checkout ``request`` from getting seats.
+        """Whether a MAX or RESERVE rule currently prevents a queued checkout from getting seats.
 
-        The rules are checked for the requested feature, and for the ``suites`` that license this
-        feature. The result is True if the feature is forbidden, or if all of the suites are. The
-        name "" in ``suites`` stands for a license without a suite, and never counts as forbidden.
+        ``suites`` lists the product bundles that license the feature, with "" for a standalone
+        license. Any one of them is enough, so they only block the checkout if all are blocked.
         """
         if self._violates_max_or_reserve(request):
             return True
@@ -698,24 +664,24 @@ class SeatAllocator:
         )
 
     def _check_usage_limits(self, request: Checkout) -> ApiResponse | None:
-        """Return a refusal if a MAX rule forbids the checkout; otherwise None.
+        """Return an error if the checkout would exceed a MAX rule, or that cannot be checked yet.
 
-        After a failover or a reread, the master needs a moment to count the held seats for the
-        rules of the options file. Until it has finished, a checkout of a feature with a MAX,
-        RESERVE or LINGER rule gets a refusal that tells the client to ask again.
+        After a failover or configuration reload, the master recounts the held seats in batches.
+        Until it finishes, clients must retry checkouts that depend on those counts.
         """
         counts = self.counts
         if counts is None:
             return None
-        # With only some holders counted, a limit could be exceeded, or a reserved seat given away.
+        # Partial counts could let a client exceed its limit or take a reserved seat.
         if not counts.is_complete and counts.rules.needs_counts_for(request.feature):
-            detail = "This new master still counts who holds which seats, for its options file."
+            detail = "The master is still counting the seats in use to enforce the options file."
             return self._retryable_error("overloaded", detail)
         return self._check_max_rules(request, counts)
 
     def _check_borrow_lowwater(
         self, request: Checkout, licensed: list[SeatSpan]
     ) -> ApiResponse | None:
+        """Return an error if a borrow request would leave too few seats for online use."""
         if self.rules is None or not request.for_s:
             return None
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
@@ -740,10 +706,9 @@ class SeatAllocator:
     def _check_max_rules(
         self, request: Checkout, counts: HeldSeatCounts | None
     ) -> ApiResponse | None:
-        """Return a refusal if the checkout would exceed a MAX rule; otherwise None.
+        """Return an error if the checkout would exceed a seat quota (MAX) in the options file.
 
-        ``counts`` has the seats that are already held under each rule. If it is None, only the
-        requested seats are compared with the limit.
+        If ``counts`` is None, seats already held are ignored and only the request is checked.
         """
         feature = request.feature
         rules = self.rules
@@ -751,24 +716,22 @@ class SeatAllocator:
         if rules is None or not rules.has_max_or_reserve(feature):
             return None
         for limit in rules.get_quotas(feature, client).limits:
-            has = counts.count_toward_limit(feature, limit, requester=client) if counts else 0
-            if has + request.count > limit.seats:
+            held = counts.count_toward_limit(feature, limit, requester=client) if counts else 0
+            if held + request.count > limit.seats:
                 detail = (
-                    f"Line {limit.line} of the options file allows {limit.type} {limit.name}"
-                    f" {limit.seats} seats of {feature!r}; {has} are held."
+                    f"Line {limit.line} of the options file limits {limit.type} {limit.name} to"
+                    f" {limit.seats} seats of {feature!r} ({held} in use)."
                 )
                 return self._retryable_error(
-                    "over-max", detail, feature=feature, in_use=has, total=limit.seats
+                    "over-max", detail, feature=feature, in_use=held, total=limit.seats
                 )
         return None
 
-    def _retryable_error(self, name: str, detail: str, **members: object) -> ApiResponse:
-        """Return a temporary refusal, whose field ``retry_after_s`` says when to ask again.
-
-        Only a checkout with such a refusal may be put into the queue. ``name`` is the type of the
-        refusal, such as ``seats-taken``, and ``detail`` is its message. ``members`` are further
-        fields for the body of the reply.
-        """
+    def _retryable_error(self, error_type: str, detail: str, **fields: object) -> ApiResponse:
+        """Build an error with ``retry_after_s``. Only such errors allow a checkout to be queued."""
         return problem_response(
-            name, detail, **members, retry_after_s=timing.queue_poll_interval_s(self.config.ttl_s)
+            error_type,
+            detail,
+            **fields,
+            retry_after_s=timing.queue_poll_interval_s(self.config.ttl_s),
         )

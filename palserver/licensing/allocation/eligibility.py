@@ -1,8 +1,7 @@
-"""Find the seats that a checkout could take if all were free.
+"""Find the seats that a checkout could use if the pool were empty.
 
-That depends on the license lines, on INCLUDE and EXCLUDE (G7), and on the rules for borrowing, but
-not on the present holders. When this module refuses a checkout, waiting for a free seat would not
-help, so the checkout is denied instead of queued.
+Eligibility depends on the license, INCLUDE and EXCLUDE (G7) and the borrowing rules, but not on the
+current holders. Waiting would not help an ineligible checkout, so it is denied rather than queued.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
 
 _PLACEHOLDER_LINE = PoolLine(version="0", seats=0)
-"""A stand-in license line for a pool that has only a number of seats, as in the fake triad."""
+"""Used for a pool that has a seat count but no license file, as in the fake triad."""
 
-_SEE_LOG = "the server's log says why."
+_SEE_LOG = "See the server's log for details."
 
 
 def licensed_spans(
     feature: str, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> list[SeatSpan]:
-    """Return the license lines of a pool that are valid at ``wall_s``, with their seat numbers."""
+    """Return the seat ranges of a feature's license lines that are valid at ``wall_s``."""
     lines = config.lines.get(feature)
     if not lines:
         return [SeatSpan(_PLACEHOLDER_LINE, range(config.features.get(feature, 0)))]
@@ -36,18 +35,10 @@ def licensed_spans(
 def find_eligible_seats(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> dict[str, list[SeatSpan]] | ApiResponse:
-    """Return the seats that this checkout could take if they were free, or else a refusal.
+    """Return the seat ranges that a checkout could use at Unix time ``wall_s`` if all were free.
 
-    Args:
-        request: The checkout.
-        config: The licensed features and their license lines.
-        rules: The rules of the options file, or None.
-        wall_s: The present time, in seconds since 1970.
-
-    Returns:
-        The feature's seats, grouped by the name of the suite through which they are licensed. The
-            key "" has the seats that need no suite. Each list begins with the preferred seats. The
-            result is a refusal if the checkout could not be granted even with all seats free.
+    The ranges are sorted by preference, and grouped by the suite (product bundle) that licenses
+    them, with "" for none. Return an error if even an empty pool could not satisfy the request.
     """
     feature = request.feature
     lines = config.lines.get(request.feature)
@@ -55,13 +46,13 @@ def find_eligible_seats(
         return _unlicensed_feature_error(feature, config)
     if request.count < 1:
         return problem_response("bad-request", f"count must be at least 1, got {request.count}.")
-    refused = rules.check_access(feature, request.client) if rules else None
-    if refused is None and lines:
-        refused = _check_dates_and_version(request, config, wall_s)
-    if refused is None and request.for_s:
-        refused = check_borrow_allowed(request, config, rules)
-    if refused is not None:
-        return refused
+    error = rules.check_access(feature, request.client) if rules else None
+    if error is None and lines:
+        error = _check_dates_and_version(request, config, wall_s)
+    if error is None and request.for_s:
+        error = check_borrow_allowed(request, config, rules)
+    if error is not None:
+        return error
     by_suite: dict[str, list[SeatSpan]] = {}
     licensed = licensed_spans(feature, config, rules, wall_s)
     for span in sort_by_preference(licensed, request, wall_s):
@@ -74,44 +65,44 @@ def find_eligible_seats(
         total < count_seats(licensed)
     )
     if request.count <= total or len(by_suite) > 1:
-        limit = f"one checkout takes at most {min(total, MAX_SEATS_PER_CHECKOUT)}"
-    detail = f"{request.count} seats of {feature!r} were requested; {limit}."
+        limit = f"a single checkout is limited to {min(total, MAX_SEATS_PER_CHECKOUT)}"
+    detail = f"Cannot check out {request.count} seats of {feature!r}: {limit}."
     return problem_response("too-many-asked", detail, feature=feature, total=total)
 
 
 def _unlicensed_feature_error(feature: str, config: NodeConfig) -> ApiResponse:
     if feature in config.features_with_unused_lines:
-        detail = f"The license has a line for {feature!r} that the server does not serve; "
+        detail = f"The license has a line for {feature!r} that the server does not serve. "
         return problem_response("not-served", detail + _SEE_LOG, feature=feature)
     return problem_response(
-        "feature-unknown", f"No license names the feature {feature!r}.", feature=feature
+        "feature-unknown", f"There is no license for the feature {feature!r}.", feature=feature
     )
 
 
 def _check_dates_and_version(
     request: Checkout, config: NodeConfig, wall_s: float
 ) -> ApiResponse | None:
+    """Return an error if no license line is valid for the requested version at ``wall_s``.
+
+    If the server ignored one of the feature's lines, the error says so, as that may be the cause.
+    """
     feature = request.feature
-    refused = license_lines.deny_if_unlicensed(
+    error = license_lines.deny_if_unlicensed(
         feature, config.lines[feature], request.version, wall_s
     )
-    if refused is None or feature not in config.features_with_unused_lines:
-        return refused
-    detail = f"{refused.body['detail']} Another line of it is not served; {_SEE_LOG}"
-    return ApiResponse(status=refused.status, body={**refused.body, "detail": detail})
+    if error is None or feature not in config.features_with_unused_lines:
+        return error
+    detail = f"{error.body['detail']} Another line for this feature was ignored. {_SEE_LOG}"
+    return ApiResponse(status=error.status, body={**error.body, "detail": detail})
 
 
 def _is_usable(line: PoolLine, request: Checkout) -> bool:
-    """Whether a license line covers the requested version and, for a loan, has BORROW."""
+    """Whether a license line covers the requested version and, if needed, allows borrowing."""
     return license_lines.covers_version(line, request.version) and (
         line.max_borrow_s > 0 or not request.for_s
     )
 
 
 def describe_seat_requirements(request: Checkout) -> str:
-    """Return words such as `` for version 2.0``, to follow a number of seats in a refusal.
-
-    For example, if only 2 of a pool's 7 seats cover the requested version, a refusal says "the pool
-    has 2 for version 2.0".
-    """
+    """Return a qualifier such as " for version 2.0" to follow a seat count in an error message."""
     return f" for version {request.version}" + (" that may be borrowed" if request.for_s else "")

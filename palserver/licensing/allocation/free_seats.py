@@ -1,13 +1,12 @@
-"""Count how many seats of a pool a checkout may take, given the license, RESERVE and the queue.
+"""Count the seats available to a checkout, given the license, RESERVE rules and the queue.
 
-Counting the free seat numbers is not enough. Suppose that a license has 2 seats for version 2.0,
-and two users run 2.0. A new license file renumbers the seats, so that these users now hold numbers
-of a line for 1.0. The two numbers for 2.0 look free, but granting them would let four users run
-2.0. So this module counts holders by the version that they run, and `seat_choice` picks the numbers
-afterwards.
+Counting free indexes is not enough. Suppose that two users hold the only two seats for version 2.0,
+and a new license file renumbers the seats so that their indexes now belong to a 1.0 line. The 2.0
+indexes look free, but granting them would let four users run 2.0. This module therefore counts
+holders by the version they run, and leaves the choice of indexes to `seat_selector`.
 
-Some holders can use only certain license lines: a user of 2.0 needs a line for 2.0 or higher, and a
-loan needs a line with BORROW. Such holders must never outnumber the seats of those lines.
+Some holders can only use certain license lines: version 2.0 needs a line for 2.0 or later, and a
+borrowed seat needs a line with BORROW. They must never outnumber the seats on those lines.
 """
 
 from __future__ import annotations
@@ -31,15 +30,14 @@ _BELOW_ALL_VERSIONS: _VersionKey = ()
 
 
 class SeatAvailability(NamedTuple):
-    """How many free seats a pool has for one checkout.
+    """The number of seats that a pool can offer to one checkout.
 
     Attributes:
-        free: How many free seats cover the checkout's version. For a loan, only seats of lines with
-            BORROW count.
-        allowed: How many of the ``free`` seats the checkout may take; RESERVE keeps the rest for
-            others. If the checkout may take all that it asked for, this can be just that number.
-        kept: How many seats of the pool's highest version must stay free for unused reservations. A
-            user with a reservation may ask for any version, so lower versions would not do.
+        free: Free seats that cover the requested version and, if needed, allow borrowing.
+        allowed: How many of those are not reserved for others. May be capped at the requested
+            count.
+        reserved_for_others: Seats of the pool's highest version that must stay free for unused
+            reservations, whose users may request any version.
     """
 
     free: int
@@ -48,13 +46,7 @@ class SeatAvailability(NamedTuple):
 
 
 class FreeSeatCounter:
-    """Counts the free seats of one pool while one checkout is decided. Changes no record.
-
-    Args:
-        licensed: The feature's license lines that are valid now, with their seat numbers.
-        own: The numbers of the seats that linger for the client that asks. They are taken, but
-            count as free for this client.
-    """
+    """Counts a pool's free seats for a single allocation, without changing the seat table."""
 
     def __init__(
         self,
@@ -66,6 +58,11 @@ class FreeSeatCounter:
         *,
         reusable_indexes: Sequence[int] = (),
     ) -> None:
+        """Take a snapshot of a feature's usage, from which to compute one client's free seats.
+
+        ``licensed`` has the seat ranges of the valid license lines. ``reusable_indexes`` are seats
+        kept for this client after an earlier check-in (LINGER), which count as free for it.
+        """
         self._feature = feature
         self._groups = groups
         self._licensed = licensed
@@ -87,30 +84,26 @@ class FreeSeatCounter:
             )
 
     def set_aside(self, request: Checkout, seats: int) -> None:
-        """Count ``seats`` more seats as held, to set them aside for the queued ``request``."""
-        use = request.version, bool(request.for_s)
-        self._adjust_held({use: seats}, self._matching_reserve_lines(request.client), 1)
+        """Count ``seats`` more seats as held, on behalf of the queued ``request``."""
+        requirement = request.version, bool(request.for_s)
+        self._adjust_held({requirement: seats}, self._matching_reserve_lines(request.client), 1)
 
     def count_as_free(self, owner: SeatGrant) -> None:
-        """Count the seats of ``owner`` as free from now on: a new checkout takes them over."""
+        """Count the seats of ``owner`` as free, because the new checkout takes them over."""
         self._adjust_held(self._groups.group_usage_by_version(owner), (), -1)
 
     def has_seats_for_version(self, request: Checkout, reserved_for_others: int) -> bool:
-        """Whether enough free seats cover the version that ``request`` asks for.
-
-        For a loan, only seats of license lines with BORROW count. ``kept`` is the number of seats
-        of the pool's highest version that are reserved for others, and so are not available.
-        """
-        of_version = self._count_free_for_version(request.version)
-        if of_version is not None and of_version - reserved_for_others < request.count:
+        """Whether enough unreserved seats cover the version and, if needed, allow borrowing."""
+        free = self._count_free_for_version(request.version)
+        if free is not None and free - reserved_for_others < request.count:
             return False
         return self._count_free_given_borrowing(request) >= request.count
 
     def get_availability(self, request: Checkout) -> SeatAvailability:
-        """Count the free seats that fit a checkout, and how many of them RESERVE leaves to it.
+        """Count the free seats that suit a checkout, and how many of them it is allowed to take.
 
-        Each unused reservation is assumed to need a seat of the pool's highest version. The server
-        cannot know which version the user of the reservation will ask for.
+        A client may take its own reserved seats and any unreserved ones. Other users' reservations
+        are assumed to need the highest version, since we cannot know what they will request.
         """
         of_version = self._count_free_for_version(request.version)
         counts = self._counts
@@ -136,11 +129,11 @@ class FreeSeatCounter:
         return SeatAvailability(free, min(free, max(own, spare)), highest)
 
     def _count_free_for_version(self, version: str) -> int | None:
-        """Count the seats left for a checkout of ``version``; None if all license lines cover it.
+        """Count the seats available for ``version``, or return None if every seat covers it.
 
-        A seat counts as left if its holder runs an older version and could be moved to an older
-        line. For example, a pool has 5 seats for 1.0 and 2 seats for 2.0. One seat for 2.0 is held
-        by a user of 2.0, and the other by a user of 1.0. The result for 2.0 is 1.
+        A seat counts as available if its holder runs an older version and could use an older seat.
+        For example, a pool has five 1.0 seats and two 2.0 seats. If the 2.0 seats are held by one
+        user of 2.0 and one user of 1.0, one of them is still available for 2.0.
         """
         # A pool that has only a size is for every version. Its stand-in line has no seats.
         if not any(span.line.seats for span in self._licensed):
@@ -154,11 +147,11 @@ class FreeSeatCounter:
         )
 
     def _count_free_given_borrowing(self, request: Checkout) -> int:
-        """Count the seats left for a checkout, given that loans can use only lines with BORROW.
+        """Count the seats available to a checkout when only some license lines allow borrowing.
 
-        For example, a pool has 5 seats for 1.0 without BORROW, and 2 seats for 2.0 with BORROW. Two
-        loans of 1.0 hold both seats for 2.0, and cannot move to the other line. So the result for a
-        checkout of 2.0 is 0, although 5 seats are free.
+        Borrowers are confined to those lines, where they can crowd out newer versions. For example,
+        a pool has five 1.0 seats, and two 2.0 seats that allow borrowing. Two borrowers of 1.0
+        occupy both 2.0 seats, so none is available for 2.0 although five seats are free.
         """
         if not self._is_partly_borrowable or not (
             request.for_s or any(lent for _, lent in self._held_by_version)
@@ -186,45 +179,48 @@ class FreeSeatCounter:
         )
         return min([self._total_free, *(seats + excess for seats in found)])
 
-    def _count_unused_above(self, leases: _VersionKey | None, loans: _VersionKey) -> int:
-        """Count the seats licensed above a version, minus the seats held for versions above it.
+    def _count_unused_above(
+        self, lease_floor: _VersionKey | None, borrow_floor: _VersionKey
+    ) -> int:
+        """Return the spare capacity above a version: the seats licensed minus the seats in use.
 
-        For example, a pool has 2 seats for 2.0, and 3 users run 2.0. If both arguments are version
-        1.0, the result is 2 - 3 = -1.
+        It is negative if oversubscribed: two 2.0 seats and three users of 2.0 give -1 above 1.0.
 
         Args:
-            leases: Lines without BORROW, and held leases, count if their version is above this
-                version. With None, they do not count at all.
-            loans: Lines with BORROW, and held loans, count if their version is above this version.
+            lease_floor: The exclusive lower version bound for regular leases, and for license lines
+                that do not allow borrowing. None excludes both.
+            borrow_floor: The same for borrowed seats, and for lines that allow borrowing.
         """
 
-        def is_above(version: str, *, is_loan: bool) -> bool:
-            floor = loans if is_loan else leases
+        def is_above(version: str, *, for_borrowing: bool) -> bool:
+            floor = borrow_floor if for_borrowing else lease_floor
             return floor is not None and version_key(version) > floor
 
         spans = [
-            e for e in self._licensed if is_above(e.line.version, is_loan=e.line.max_borrow_s > 0)
+            span
+            for span in self._licensed
+            if is_above(span.line.version, for_borrowing=span.line.max_borrow_s > 0)
         ]
         held = sum(
-            n
-            for (version, lent), n in self._held_by_version.items()
-            if is_above(version, is_loan=lent)
+            seats
+            for (version, is_borrowed), seats in self._held_by_version.items()
+            if is_above(version, for_borrowing=is_borrowed)
         )
         return count_seats(spans, self._licensed) - held
 
     def _adjust_held(
-        self, uses: Mapping[SeatRequirement, int], lines: ReserveLines, sign: int
+        self, usage: Mapping[SeatRequirement, int], reserve_lines: ReserveLines, sign: int
     ) -> None:
-        """Count the seats in ``uses`` as held if ``sign`` is 1, or as free if it is -1.
+        """Tentatively count seats as held (``sign=1``) or free (``sign=-1``) in this snapshot.
 
-        ``uses`` maps a pair ``(version, is borrowed)`` to a number of seats. ``lines`` are the
-        RESERVE lines that apply to the holder of these seats.
+        ``usage`` maps ``(version, is_borrowed)`` to a seat count. ``reserve_lines`` identifies the
+        reservations that the seats' holder can draw on.
         """
-        for use, seats in uses.items():
+        for requirement, seats in usage.items():
             self._total_free -= sign * seats
-            self._held_by_version[use] += sign * seats
-            if lines:
-                self._pending_reserved[lines] += sign * seats
+            self._held_by_version[requirement] += sign * seats
+            if reserve_lines:
+                self._pending_reserved[reserve_lines] += sign * seats
 
     def _matching_reserve_lines(self, holder: Holder) -> ReserveLines:
         return (

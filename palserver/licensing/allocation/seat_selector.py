@@ -1,14 +1,12 @@
-"""Pick the numbers of a checkout's seats, once `free_seats` has found that there are enough.
+"""Pick the seat indexes for a checkout, once `free_seats` has found that there are enough.
 
-The license lines of a pool differ in version, end date and BORROW, and each line has its own range
-of seat numbers. A checkout takes the seats that the fewest other checkouts could use
-(`sort_by_preference`). If all seats that fit the checkout are held, other holders *make way*: the
-server moves a user of version 1.0 from a seat for 2.0 to a free seat for 1.0. The program of that
-user does not notice.
+A pool's license lines differ in version, expiry date and BORROW, and each has its own range of
+indexes. A checkout takes the seats that are least useful to others (`sort_by_preference`). If all
+of its eligible seats are held, other holders are *relocated*: for example, a user of version 1.0 is
+moved from a 2.0 seat to a free 1.0 seat. This is invisible to that user's application.
 
-Rival orders have more seat numbers than may be held at a time. Orders of 10 and of 2 seats have 12
-numbers, but give 10 seats. So a free number of such an order is taken only while fewer than 10 of
-the 12 are held.
+*Overlapping orders* are purchase orders for the same feature that do not add up. Orders of 10 and 2
+seats have 12 indexes, but a shared *capacity* of 10 seats at a time.
 """
 
 from __future__ import annotations
@@ -48,56 +46,56 @@ seat's record without a grant, and the seat's own number.
 
 
 def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) -> list[SeatSpan]:
-    """Sort the license lines of a pool into the order in which a checkout takes their seats.
+    """Sort a pool's seat ranges into the order in which a checkout should use them.
 
-    The aim is to leave free the seats that the most other checkouts could use. Two lines are
-    compared by these steps, until one step tells them apart:
+    The goal is to keep the most widely usable seats free. The criteria, by priority, are:
 
-    1. Regular seats come before overdraft seats. As an exception, a rival ranks with the overdraft
-       here if the overdraft has a DUP_GROUP that the rival lacks.
-    2. The line with the lower ``sort=`` comes first.
-    3. The winner of rival orders comes before its rivals. But for a loan from a pool with rivals,
-       the line that can lend for more of the requested time comes first.
-    4. A rival that step 1 has ranked with the overdraft comes before the overdraft.
-    5. The lower version comes first.
-    6. For a lease, the line with the shorter BORROW comes first, which leaves the other line for
-       loans. For a loan, the line that can lend for more of the requested time comes first.
-    7. The line that ends earlier comes first.
+    1. Regular seats before overdraft seats. A non-preferred overlapping order ranks with the
+       overdraft if it lacks the overdraft's DUP_GROUP, because its seats cannot be shared that way.
+    2. The lower ``sort=`` value.
+    3. Among overlapping orders: the one that covers more of a requested borrow period, and then the
+       preferred order.
+    4. An order demoted by step 1 before the overdraft itself.
+    5. The lower version.
+    6. For a lease, the shorter BORROW limit, which leaves the other line for borrowers. For a
+       borrow request, the line that covers more of the requested period.
+    7. The earlier expiry date.
 
-    For example, a lease of version 1.0 uses these six lines in the reverse of their order here:
+    For example, a lease of version 1.0 uses these six lines in reverse order:
 
     >>> from palserver.model.license_lines import all_spans
     >>> terms = {
     ...     "overdraft": {"version": "1.0", "is_overdraft": True},
     ...     "newer": {"version": "2.0"},
-    ...     "lends": {"version": "1.0", "borrow_s": 3600},
+    ...     "borrowable": {"version": "1.0", "max_borrow_s": 3600},
     ...     "permanent": {"version": "1.0"},
-    ...     "ends soon": {"version": "1.0", "until_s": 86400},
+    ...     "expiring": {"version": "1.0", "until_s": 86400},
     ...     "sort=1": {"version": "3.0", "sort": 1},
     ... }
-    >>> spans = all_spans(LicensedLine(source=name, seats=5, **terms[name]) for name in terms)
+    >>> spans = all_spans(PoolLine(source=name, seats=5, **terms[name]) for name in terms)
     >>> lease = Checkout(id="a", feature="DRAW", version="1.0", count=1, holder={})
-    >>> [span.line.source for span in in_order_of_use(spans, lease, wall_s=0)]
-    ['sort=1', 'ends soon', 'permanent', 'lends', 'newer', 'overdraft']
+    >>> [span.line.source for span in sort_by_preference(spans, lease, wall_s=0)]
+    ['sort=1', 'expiring', 'permanent', 'borrowable', 'newer', 'overdraft']
     """
     if len(spans) < 2:
         return spans
-    is_loan_among_rivals = request.for_s and has_overlapping_orders(span.line for span in spans)
-    shared_overdraft = {
+    prefer_long_borrow = request.for_s and has_overlapping_orders(span.line for span in spans)
+    overdraft_sharing_rules = {
         line.shared_by
         for line, seats in spans
         if seats and line.is_overdraft and not line.overlap_rank and line.shared_by is not None
     }
 
     def rank(span: SeatSpan) -> tuple[object, ...]:
+        """Return a sort key that puts the seats least useful to other checkouts first."""
         line = span.line
         lending = borrow_shortfall_s(line, request, wall_s) if request.for_s else line.max_borrow_s
-        among_rivals = lending if is_loan_among_rivals else 0, bool(line.overlap_rank)
+        among_rivals = lending if prefer_long_borrow else 0, bool(line.overlap_rank)
         version = version_key(line.version)
         # A user's programs can share an overdraft seat, but not the seat of a rival that lacks the
         # overdraft's DUP_GROUP.
         is_last = line.is_overdraft or bool(
-            line.overlap_rank and shared_overdraft - {line.shared_by}
+            line.overlap_rank and overdraft_sharing_rules - {line.shared_by}
         )
         return is_last, line.sort, among_rivals, line.is_overdraft, version, lending, line.until_s
 
@@ -105,43 +103,43 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
 
 
 def borrow_shortfall_s(line: PoolLine, request: Checkout, wall_s: float) -> float:
-    """Return by how many seconds a loan from this license line would be shorter than requested.
+    """Return how much of the requested borrow period a license line cannot cover, in seconds.
 
-    A request for 72 hours falls short by 48 hours on a line with ``BORROW=24``, and also on a line
-    that ends in 24 hours.
+    A 72-hour request is 48 hours short on a line that has ``BORROW=24`` or expires in 24 hours.
     """
     return max(0.0, request.for_s - min(line.max_borrow_s, line.until_s - wall_s))
 
 
 def line_covers_grant(
-    line: PoolLine, grant: SeatGrant, table: SeatTable, lines: Mapping[str, Sequence[PoolLine]]
+    line: PoolLine,
+    grant: SeatGrant,
+    table: SeatTable,
+    lines_by_feature: Mapping[str, Sequence[PoolLine]],
 ) -> bool:
-    """Whether a license ``line`` covers the version that the checkout ``grant`` runs.
+    """Whether a license line covers the software version that the holder of ``grant`` runs.
 
-    A grant for the seat of a suite has no version, because the program runs a component of the
-    suite. In that case ``line`` is a line of the suite, and must license that component in the
-    version that the program runs. ``lines`` has the license lines of all pools, by feature.
+    A grant for a suite (a product bundle) has no version, because the application runs one of the
+    suite's components. In that case, check the version that the line licenses for that component.
     """
     if not grant.id.startswith(SUITE_PREFIX):
         return covers_version(line, grant.version)
     component = table.first_seat(grant.id.removeprefix(SUITE_PREFIX))
     return component is not None and any(
         each.source == line.source and covers_version(each, require_grant(component).version)
-        for each in lines.get(get_feature(component), ())
+        for each in lines_by_feature.get(get_feature(component), ())
     )
 
 
 @fast_dataclass
 class _RelocationSearchState:
-    """What the search for the seats of one checkout has decided so far.
+    """The tentative choices made while searching for one checkout's seats.
 
     Attributes:
-        spare: Rival orders share one limit of seats. This has, for each such limit, how many more
-            seats it allows. It is negative when too many are held, as after a smaller license.
-        left: The numbers of the held seats that the search must skip when it looks for a holder to
-            move. Such a holder is being moved already, or the new checkout takes over its seat.
-        filled: The numbers of the free seats that have been given to the checkout, or to holders
-            who make way.
+        remaining_capacity: How many more seats each set of overlapping orders allows. Negative if
+            too many are held, for example after the license has shrunk.
+        vacated: Held seats to skip, because their holder is already being relocated or the new
+            checkout takes them over.
+        assigned: Free seats already given to the checkout or to relocated holders.
     """
 
     remaining_capacity: dict[str, int]
@@ -151,19 +149,17 @@ class _RelocationSearchState:
 
 @fast_dataclass
 class SeatSelector:
-    """Picks the seat numbers for one checkout in one pool, and the holders who must make way.
+    """Picks the seat indexes for one checkout in one pool, relocating other holders if needed.
 
     Attributes:
-        lines: The license lines of all pools.
-        holder: The user, host and display of the checkout. It is None for a loan, since a loan
-            starts no group that shares seats.
-        licensed: The feature's license lines that are valid now, with their seat numbers.
-        fitting: The lines in ``licensed`` whose seats the checkout may take, the preferred line
-            first.
-        own: The numbers of held seats that count as free for this checkout. They are seats that
-            linger for its holder, seats of the checkout that it replaces, or seats of the group
-            that it joins.
-        joined: The name of the group that the checkout joins, or empty.
+        lines: The license lines of all pools, by feature.
+        holder: The checkout's user, host and display. None for a borrow request, which never starts
+            a sharing group.
+        licensed: The seat ranges of the feature's currently valid license lines.
+        eligible: The subset of ``licensed`` that the checkout may use, in order of preference.
+        reusable_indexes: Held seats that count as free for this checkout: those that linger for its
+            holder, or belong to the checkout it replaces or the group it joins.
+        joined_group: The name of the group that the checkout joins, or "".
     """
 
     table: SeatTable
@@ -177,11 +173,11 @@ class SeatSelector:
     joined_group: str = ""
 
     def iter_free_seats(self, reserved: int = 0) -> Iterator[int]:
-        """Yield the numbers of the free seats that fit the checkout, the preferred seats first.
+        """Yield the indexes of the free seats that the checkout may use, in order of preference.
 
-        ``kept`` is how many free seats of the highest version are needed for reservations. These
-        seats are yielded last. For example, seats 0 and 1 are for version 2.0, seat 2 is for 1.0,
-        and the preferred order is 0, 1, 2. With ``kept=1`` the order is 0, 2, 1.
+        ``reserved`` seats of the highest version should stay free for other users' reservations, so
+        they come last. For example, if seats 0 and 1 are for version 2.0 and seat 2 is for 1.0,
+        ``reserved=1`` changes the order from 0, 1, 2 to 0, 2, 1.
         """
         table = self.table
         feature = self.feature
@@ -203,10 +199,7 @@ class SeatSelector:
         return chain(*first, *last)
 
     def reusable_seats_in(self, spans: Iterable[SeatSpan]) -> list[int]:
-        """Return the seats of ``spans`` that the checkout may take although they are held.
-
-        Examples are seats that linger for its user, and seats of the lease that it replaces.
-        """
+        """Return the held seats in ``spans`` that this checkout is entitled to take over."""
         return [
             index
             for span in spans
@@ -215,15 +208,17 @@ class SeatSelector:
         ]
 
     def select(
-        self, free: Iterable[int], count: int
+        self, candidates: Iterable[int], count: int
     ) -> tuple[list[int], list[SeatRelocation]] | None:
-        """Pick ``count`` seats; return their numbers, and the moves of holders that are needed.
+        """Pick ``count`` seats, and return their indexes and the relocations that they require.
 
-        Seats are picked from ``free`` first. If these are too few, other holders are moved to other
-        license lines to free more seats. The result is None if there are too few seats even then.
+        If there are too few free ``candidates``, other holders are relocated to seats that this
+        checkout cannot use, such as those for an older version. Return None if that is not enough.
         """
         spare = self._count_overlap_capacity()
-        indexes = list(islice(self._limit_to_capacity(spare, free) if spare else free, count))
+        indexes = list(
+            islice(self._limit_to_capacity(spare, candidates) if spare else candidates, count)
+        )
         moves: list[SeatRelocation] = []
         if len(indexes) < count:
             plan = _RelocationSearchState(
@@ -235,10 +230,10 @@ class SeatSelector:
         return (sorted(indexes), moves) if len(indexes) == count else None
 
     def _count_overlap_capacity(self) -> dict[str, int]:
-        """Count, for each set of rival orders, how many more of its seats may be held now.
+        """Return how many more seats each group of overlapping purchase orders allows.
 
-        For example, rival orders of 10 and of 2 seats allow 10 seats at a time. If 9 are held, the
-        count is 1.
+        Such orders do not add up; the largest sets the limit. For example, orders of 10 and 2 seats
+        allow 10 at a time, so with 9 in use the remaining capacity is 1.
         """
         spare: dict[str, int] = {}
         for span in self.licensed:
@@ -250,192 +245,181 @@ class SeatSelector:
                 spare[rivalry] -= len(span.seats) - free
         return spare
 
-    def _limit_to_capacity(self, spare: dict[str, int], free: Iterable[int]) -> Iterator[int]:
-        """Yield the seat numbers in ``free``, as far as the joint limit of rival orders allows.
+    def _limit_to_capacity(self, capacity: dict[str, int], free: Iterable[int]) -> Iterator[int]:
+        """Yield the ``free`` seat indexes, skipping those that would exceed a shared seat limit.
 
-        Rival orders together allow only as many seats as the largest of them has. ``spare`` says
-        for each set of rival orders how many more seats it allows. Each yielded seat lowers the
-        number of its set by one, and at 0 the further seats of that set are skipped.
+        Overlapping purchase orders together allow only as many seats as the largest of them.
+        ``capacity`` has the remaining seats per group of such orders, and is decremented in place.
         """
         for index in free:
-            rivalry = next(span.line.overlap_group for span in self.eligible if index in span.seats)
-            if not rivalry:
+            group = next(span.line.overlap_group for span in self.eligible if index in span.seats)
+            if not group:
                 yield index
-            elif spare[rivalry] > 0:
-                spare[rivalry] -= 1
+            elif capacity[group] > 0:
+                capacity[group] -= 1
                 yield index
 
     def _free_seats_by_relocation(
-        self, plan: _RelocationSearchState
+        self, search: _RelocationSearchState
     ) -> Iterator[tuple[int, list[SeatRelocation]]]:
-        """Yield the seats that the checkout can get if other holders move, each with those moves.
-
-        Held seats come first: their holder moves to another license line, and the checkout takes
-        the seat.
-
-        Free seats of rival orders come next. Such a seat cannot be taken while the orders are at
-        their joint limit of seats. So one holder of these orders moves to an unrelated line, such
-        as an add-on.
-        """
-        for chained in self._iter_relocation_chains(self.eligible, set(self.eligible), plan):
+        """Yield ``(seat index, required moves)`` for seats obtainable by moving other holders."""
+        for chained in self._iter_relocation_chains(self.eligible, set(self.eligible), search):
             yield chained[0][0].index, chained
-        for span in self.eligible if plan.remaining_capacity else ():
-            for index in self._iter_unassigned_seats(span, plan):
-                if (moves := self._claim_capacity(span, set(self.eligible), plan)) is None:
+        for span in self.eligible if search.remaining_capacity else ():
+            for index in self._iter_unassigned_seats(span, search):
+                if (moves := self._claim_capacity(span, set(self.eligible), search)) is None:
                     break
-                plan.assigned.add(index)
+                search.assigned.add(index)
                 yield index, moves
 
-    def _iter_unassigned_seats(self, span: SeatSpan, plan: _RelocationSearchState) -> Iterator[int]:
-        """Yield the free seats of a license line that ``plan`` has not given to anybody yet."""
+    def _iter_unassigned_seats(
+        self, span: SeatSpan, search: _RelocationSearchState
+    ) -> Iterator[int]:
+        """Yield the free or reusable seats in ``span`` that the search has not assigned yet."""
         free = chain(
             self.reusable_seats_in([span]), self.table.free_indexes(self.feature, span.seats)
         )
-        return (index for index in free if index not in plan.assigned)
+        return (index for index in free if index not in search.assigned)
 
     def _claim_capacity(
-        self, span: SeatSpan, seen: set[SeatSpan], plan: _RelocationSearchState
+        self, span: SeatSpan, visited: set[SeatSpan], search: _RelocationSearchState
     ) -> list[SeatRelocation] | None:
-        """Return the moves of holders that are needed before a free seat of ``span`` can be taken.
+        """Count one more seat of ``span`` against the limit that overlapping orders share.
 
-        Usually none are needed, and the list is empty. But ``span`` may belong to rival orders that
-        are at their joint limit of seats. A holder of these orders must then move to an unrelated
-        line, which must not be in ``seen``. The result is None if no holder can move.
+        For example, purchase orders for two 1.0 seats and one 2.0 seat allow only two seats at a
+        time. If both 1.0 seats are held, the 2.0 seat is usable only after a holder has moved to an
+        unrelated license line (one that is not in ``visited``).
 
-        For example, rival orders have 2 seats for 1.0 and 1 seat for 2.0, so they allow 2 seats at
-        a time. Both seats for 1.0 are held. A checkout gets the free seat for 2.0 only after one of
-        the two holders has moved to the seat of an add-on.
+        Return the required moves, usually an empty list, or None if too few holders can move.
         """
         rivalry = span.line.overlap_group
         if not rivalry:
             return []
-        if plan.remaining_capacity[rivalry] > 0:
-            plan.remaining_capacity[rivalry] -= 1
+        if search.remaining_capacity[rivalry] > 0:
+            search.remaining_capacity[rivalry] -= 1
             return []
         orders = [each for each in self.licensed if each.line.overlap_group == rivalry]
-        excess = 1 - plan.remaining_capacity[rivalry]
+        excess = 1 - search.remaining_capacity[rivalry]
         chains = list(
-            islice(self._iter_relocation_chains(orders, seen | set(orders), plan), excess)
+            islice(self._iter_relocation_chains(orders, visited | set(orders), search), excess)
         )
         if len(chains) < excess:
             return None
-        plan.remaining_capacity[rivalry] = 0
+        search.remaining_capacity[rivalry] = 0
         # Nobody takes the seats that these holders leave, so they need records that free them.
         vacated = [chained[0][0] for chained in chains]
         return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
 
     def _iter_relocation_chains(
-        self, spans: Sequence[SeatSpan], seen: set[SeatSpan], plan: _RelocationSearchState
+        self, spans: Sequence[SeatSpan], visited: set[SeatSpan], search: _RelocationSearchState
     ) -> Iterator[list[SeatRelocation]]:
-        """Yield ways to free a seat of ``spans``, each as a list of moves of holders.
+        """Yield chains of moves that each vacate one seat in ``spans``.
 
-        The first move of a list takes the holder of that seat to another license line. If that line
-        is full, the next move takes one of its holders to a third line, and so on. No holder moves
-        to a line in ``seen``, which ends the recursion.
+        This is a depth-first search for augmenting paths, as in bipartite matching. The first move
+        takes the seat's holder to a license line not yet ``visited``. If that line is full, the
+        next move takes one of its holders to a third line, and so on.
 
-        For example, seat 0 is for version 1.0, seat 1 for 2.0 and seat 2 for 3.0. Seat 0 is free,
-        ann runs 1.0 on seat 1, and bob runs 2.0 on seat 2. A checkout of 3.0 needs seat 2, but bob
-        cannot use seat 0. So the list has two moves: bob to seat 1, and ann to seat 0.
+        For example, seats 0, 1 and 2 are for versions 1.0, 2.0 and 3.0. Seat 0 is free, Ann runs
+        1.0 on seat 1, and Bob runs 2.0 on seat 2. To vacate seat 2 for a checkout of 3.0, Bob moves
+        to seat 1 and Ann to seat 0.
         """
-        others = [span for span in self.licensed if span not in seen]
+        others = [span for span in self.licensed if span not in visited]
         for to in others:
-            movable = self._iter_relocatable_seats(spans, to.line, plan.vacated)
-            for index, seat in zip(self._iter_unassigned_seats(to, plan), movable, strict=False):
-                plan.vacated.add(seat.index)
-                if (moves := self._claim_capacity(to, seen, plan)) is None:
-                    plan.vacated.remove(seat.index)
+            movable = self._iter_relocatable_seats(spans, to.line, search.vacated)
+            for index, seat in zip(self._iter_unassigned_seats(to, search), movable, strict=False):
+                search.vacated.add(seat.index)
+                if (moves := self._claim_capacity(to, visited, search)) is None:
+                    search.vacated.remove(seat.index)
                     break
-                plan.assigned.add(index)
+                search.assigned.add(index)
                 yield [(seat, index), *moves]
         # A full line of a lower version can take a holder once one of its own holders has moved.
         highest = max(version_key(span.line.version) for span in spans)
         for to in others:
-            if to not in seen and version_key(to.line.version) < highest:
+            if to not in visited and version_key(to.line.version) < highest:
                 further = None
-                for seat in self._iter_relocatable_seats(spans, to.line, plan.vacated):
-                    seen.add(to)
-                    plan.vacated.add(seat.index)
-                    further = further or self._iter_relocation_chains([to], seen, plan)
+                for seat in self._iter_relocatable_seats(spans, to.line, search.vacated):
+                    visited.add(to)
+                    search.vacated.add(seat.index)
+                    further = further or self._iter_relocation_chains([to], visited, search)
                     if (chained := next(further, None)) is None:
-                        plan.vacated.remove(seat.index)
+                        search.vacated.remove(seat.index)
                         break
                     yield [(seat, chained[0][0].index), *chained]
 
     def _iter_relocatable_seats(
-        self, spans: Sequence[SeatSpan], to: PoolLine, left: Collection[int]
+        self, spans: Sequence[SeatSpan], target: PoolLine, vacated: Collection[int]
     ) -> Iterator[SeatRecord]:
-        """Yield the held seats of ``spans`` whose holders may move to the license line ``to``.
+        """Yield the held seats in ``spans`` whose holders can move to the license line ``target``.
 
-        The seats in ``left`` are skipped, since their holders already move.
+        Seats in ``vacated`` are skipped, because their holders are already being moved.
         """
         for line, seats in spans:
-            if to.sort > line.sort or to.vendor_string != line.vendor_string:
+            # Never move to a lower-priority line, or change the vendor data that the client sees.
+            if target.sort > line.sort or target.vendor_string != line.vendor_string:
                 continue
             for index in self.table.held_indexes(self.feature, seats.start):
                 if index >= seats.stop:
                     break
                 seat = self.table.get_seat(self.feature, index)
-                if seat and index not in left and self._can_relocate(seat, line, to, left):
+                if (
+                    seat
+                    and index not in vacated
+                    and self._can_relocate(seat, line, target, vacated)
+                ):
                     yield seat
 
     def _can_relocate(
-        self, seat: SeatRecord, line: PoolLine, to: PoolLine, left: Collection[int]
+        self, seat: SeatRecord, line: PoolLine, target: PoolLine, vacated: Collection[int]
     ) -> bool:
-        """Whether the holder of ``seat`` may be moved from its license ``line`` to the line ``to``.
+        """Whether the holder of ``seat`` can move from its license ``line`` to ``target``.
 
-        The main conditions are:
-
-        - ``to`` covers the versions of the holder and of all checkouts that share the seat.
-        - ``to`` has BORROW if the seat is borrowed.
-        - ``to`` belongs to the same suite as the seat, or both belong to none.
-        - The move does not bring the end of the holder's license or loan forward. A lease is exempt
-          from this if either line is one of several rival orders.
-
-        A seat of a suite, or of a suite's component, may move only if either line is one of several
-        rival orders. ``left`` has the numbers of the seats whose holders are already being moved.
+        The move must not take any rights from the holder or from those who share the seat.
+        ``vacated`` has the seats whose holders are already being moved.
         """
         grant = require_grant(seat)
-        is_unfit = not self._covers_grant(to, grant) or (
-            grant.borrowed_until and not to.max_borrow_s
+        is_unfit = not self._covers_grant(target, grant) or (
+            grant.borrowed_until and not target.max_borrow_s
         )
-        if is_unfit or to.suite != get_suite(self.table, grant):
+        if is_unfit or target.suite != get_suite(self.table, grant):
             return False
-        is_among_rivals = bool(line.overlap_group or to.overlap_group)
-        if (to.suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
+        is_among_rivals = bool(line.overlap_group or target.overlap_group)
+        if (target.suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
             return False
         # A checkout that joins a group takes over its seats, so it must not get them a second time.
         if grant.group and grant.group == self.joined_group:
             return False
         ends = grant.borrowed_until or grant.license_expires_at
         for sharer in map(require_grant, self.groups.members(grant.group)):
-            if to.shared_by != line.shared_by or not self._covers_grant(to, sharer):
+            if target.shared_by != line.shared_by or not self._covers_grant(target, sharer):
                 return False
             # The sharers keep the seats when the owner's loan ends, so the line must last for them.
             ends = ends if is_among_rivals else max(ends, sharer.license_expires_at)
         if not grant.borrowed_until:
             if grant.group != group_name_after_relocation(
-                self.feature, grant, to, self.lines[self.feature]
+                self.feature, grant, target, self.lines[self.feature]
             ):
                 is_small = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
-                may_regroup = is_among_rivals or (is_small and to.shared_by == line.shared_by)
-                if not (may_regroup and self._can_rename_group(grant, to, left)):
+                may_regroup = is_among_rivals or (is_small and target.shared_by == line.shared_by)
+                if not (may_regroup and self._can_rename_group(grant, target, vacated)):
                     return False
             # The winner is used first and ends last. If its holders could not move to a line that
             # ends earlier, users of an old version would keep the users of an upgrade out.
             if is_among_rivals:
                 return True
-        return to.until_s >= min(ends, line.until_s)
+        return target.until_s >= min(ends, line.until_s)
 
     def _covers_grant(self, line: PoolLine, grant: SeatGrant) -> bool:
         return line_covers_grant(line, grant, self.table, self.lines)
 
-    def _can_rename_group(self, owner: SeatGrant, to: PoolLine, left: Collection[int]) -> bool:
-        """Whether the group of ``owner`` can take the name that it would have on the line ``to``.
+    def _can_rename_group(
+        self, owner: SeatGrant, target: PoolLine, vacated: Collection[int]
+    ) -> bool:
+        """Whether a seat-sharing group can safely take the name it would have on line ``target``.
 
-        A group's name is computed from its license line and its holder, so a move to another line
-        can rename the group. Two groups must never have the same name. So the result is False if an
-        existing group has the new name. It is also False if the checkout that is being decided, or
-        another moving holder, would get that name. ``left`` has the seats of the moving holders.
+        A group's name is derived from its license line and holder, so a move can change it. The new
+        name must not collide with an existing group, the checkout being allocated, or another
+        holder that is being moved (from the seats in ``vacated``).
         """
         held = self.groups.owner(owner.group)
         if not held or held.grant != owner:
@@ -446,14 +430,14 @@ class SeatSelector:
             indexes = sorted(seat.index for seat in self.table.seats_held_by(owner.id))
             lines = lines_for_seats(self.licensed, indexes)
             if not all(
-                e.shared_by == to.shared_by and covers_version(e, to.version) for e in lines
+                e.shared_by == target.shared_by and covers_version(e, target.version) for e in lines
             ):
                 return False
-        name = group_name(self.feature, to, owner.holder)
-        moving = (self.table.get_seat(self.feature, index) for index in left)
+        name = group_name(self.feature, target, owner.holder)
+        moving = (self.table.get_seat(self.feature, index) for index in vacated)
         others = (seat.grant for seat in moving if seat and seat.grant and seat.grant != owner)
         holders = [e for e in (self.holder, *(grant.holder for grant in others)) if e is not None]
         return not name or (
             self.groups.owner(name) is None
-            and all(group_name(self.feature, to, holder) != name for holder in holders)
+            and all(group_name(self.feature, target, holder) != name for holder in holders)
         )

@@ -1,9 +1,8 @@
-"""Turn a grant or the end of a checkout into records of the seat table, and events for the log.
+"""Build the seat table records and log events for granting or releasing checkouts.
 
-One checkout can change several records: the seats of its feature, the seats of its suite, and the
-records of the checkouts that share these seats. The server stores all of these records in one
-write, which succeeds or fails as a whole. So a crash cannot leave a checkout with, for example, the
-seat of a component but no seat of its suite.
+One checkout can affect its feature's seats, its suite's seats, and other checkouts that share them.
+All of these records are stored in one atomic write, so a crash cannot leave a checkout with, for
+example, a component seat but no suite seat.
 """
 
 from __future__ import annotations
@@ -46,11 +45,9 @@ _until_s = attrgetter("until_s")
 
 @fast_dataclass
 class SeatWritePlanner:
-    """Makes the new records of the seat table for one grant, or for the end of some checkouts.
+    """Builds the records for one write to the seat table, without applying them.
 
-    It does not change the table; the master stores the records afterwards, in one write. Each
-    record is stamped with ``version``, which consists of the master's term and the serial number of
-    that write.
+    Each record is stamped with ``version``: the master's term and the write's sequence number.
     """
 
     config: NodeConfig
@@ -68,76 +65,75 @@ class SeatWritePlanner:
         store_license_expiry: bool,
         min_borrowed_until: float = 0.0,
     ) -> tuple[list[SeatRecord], list[UsageEvent], PoolLine | None]:
-        """Return the records to store and the events to log when a new checkout is granted.
+        """Build the records and log events that grant a new checkout.
 
         Args:
-            allocations: The planned seats of the feature, and of its suite if it has one.
+            allocations: The seats of the feature, and of its suite if any.
             ttl_s: How long the lease lasts after each renewal.
-            notes_end: If True, the records include the end date of the seats' license line. The
-                server can then end the lease on time even if a later license file lacks that line.
-            lent_until: If the checkout extends a loan, the time at which that loan would have
-                ended; otherwise 0. The new loan lasts at least until then.
+            store_license_expiry: Store the license line's expiry date in the records, so that it
+                can be enforced even if a later license file omits the line.
+            min_borrowed_until: The current end of the borrow period being extended, or 0.
 
         Returns:
-            Three values. The first is the list of records, which begins with a record of the new
-                checkout. The second is the list of events. The third is the license line whose end
-                date and VENDOR_STRING the client is told.
+            The records (the new checkout's first), the events, and the license line whose expiry
+                date and VENDOR_STRING are reported to the client.
         """
         first = allocations[0]
         line = self._find_effective_line(
             first.request.feature, first.request.version, self._resulting_seat_indexes(first)
         )
-        ends = line.until_s if line and store_license_expiry else NEVER
+        license_expiry = line.until_s if line and store_license_expiry else NEVER
         if first.group_owner and not first.seat_indexes:
-            # A sharer may inherit the owner's seats. With a later end date than the owner's, it
-            # would keep them after their license line has expired.
-            ends = min(ends, require_grant(first.group_owner).license_expires_at)
-        until = min([self._compute_borrow_expiry(allocation) for allocation in allocations])
-        until = until and max(until, min_borrowed_until)
+            # A member may inherit the owner's seats, and must not keep them past their expiry date.
+            license_expiry = min(
+                license_expiry, require_grant(first.group_owner).license_expires_at
+            )
+        borrowed_until = min(
+            [self._compute_borrow_expiry(allocation) for allocation in allocations]
+        )
+        borrowed_until = borrowed_until and max(borrowed_until, min_borrowed_until)
         records: list[SeatRecord] = []
-        usage = []
+        events = []
         for allocation in allocations:
             request = allocation.request
             grant = new_grant(
                 request.id,
                 version=request.version,
                 count=request.count,
-                holder_json=encode_holder(request.client, allocation.group, ends, request.ttl_s),
+                holder_json=encode_holder(
+                    request.client, allocation.group, license_expiry, request.ttl_s
+                ),
                 ttl_s=ttl_s,
                 granted_at=self.wall_s,
                 nonce=request.nonce,
-                borrowed_until=until,
+                borrowed_until=borrowed_until,
             )
-            # If the group moves to other seats, its leases must end with their new line.
-            moved_ends = ends if allocation.released_indexes else NEVER
-            records += self._build_checkout_records(allocation, grant, moved_ends)
+            # If the group moves to other seats, its leases must expire with the new license line.
+            expiry_cap = license_expiry if allocation.released_indexes else NEVER
+            records += self._build_checkout_records(allocation, grant, expiry_cap)
             records += self._build_release_records(allocation)
             if allocation.relocations:
                 records += self._build_relocation_records(
                     allocation, store_license_expiry=store_license_expiry
                 )
             records += [
-                self._build_member_record(allocation.group, e, moved_ends)
-                for e in allocation.regrouped_members
+                self._build_member_record(allocation.group, member, expiry_cap)
+                for member in allocation.regrouped_members
             ]
             seq = records[0].seq
-            # The seats of an owner that becomes a sharer were in use already.
+            # If the previous owner is demoted to a member, its seats were already in use.
             seats = (
                 allocation.net_new_seats
                 if all(map(is_group_member, allocation.regrouped_members))
                 else 0
             )
-            usage.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
-        return records, usage, line
+            events.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
+        return records, events, line
 
-    def _build_member_record(self, group: str, seat: SeatRecord, ends: float) -> SeatRecord:
-        """Return a new record that makes an existing checkout a sharer in the group ``group``.
-
-        ``seat`` is the checkout's present record, which includes the time at which the checkout's
-        license ends. The new record gets that time or ``ends``, whichever is earlier.
-        """
+    def _build_member_record(self, group: str, seat: SeatRecord, expiry_cap: float) -> SeatRecord:
+        """Rewrite a checkout as a member of ``group``, capping its stored license expiry."""
         grant = _with_group_and_expiry(
-            require_grant(seat), group, min(require_grant(seat).license_expires_at, ends)
+            require_grant(seat), group, min(require_grant(seat).license_expires_at, expiry_cap)
         )
         if is_group_member(seat):
             return replace(seat, version=self.version, grant=grant)
@@ -146,13 +142,10 @@ class SeatWritePlanner:
     def _build_relocation_records(
         self, allocation: SeatAllocation, *, store_license_expiry: bool
     ) -> list[SeatRecord]:
-        """Return the records that move other holders to new seats, to make way for a checkout.
+        """Build the records that move other holders to new seats, to make room for a checkout.
 
-        A move to another license line can change the name of a holder's group (DUP_GROUP). The
-        result then also has new records for the other checkouts of that group.
-
-        With ``notes_end``, a moved lease and its sharers get the end date of their new license line
-        in their records, if it is earlier than the date that they had.
+        A move can change a grant's sharing group or expiry date. Every seat record has a copy of
+        its grant, so the records of such grants are rewritten even if they do not move.
         """
         feature = allocation.request.feature
         moves = allocation.relocations
@@ -203,15 +196,12 @@ class SeatWritePlanner:
         ]
 
     def _build_checkout_records(
-        self, allocation: SeatAllocation, grant: SeatGrant, moved_ends: float
+        self, allocation: SeatAllocation, grant: SeatGrant, expiry_cap: float
     ) -> list[SeatRecord]:
-        """Return the records that give the new checkout ``grant`` its seats, or make it a sharer.
+        """Build the records that give a new checkout its seats, or add it to a sharing group.
 
-        A checkout that joins a group becomes a sharer, unless it asks for more seats than the
-        group's owner. In that case the new checkout becomes the owner, and the old owner a sharer.
-
-        ``moved_ends`` matters only if the group moves to seats of another license line. It is the
-        time at which that line ends, and replaces any later end date in the old owner's records.
+        The largest checkout in a group owns the seats, and the others are stored as members. If the
+        group moves to another license line, ``expiry_cap`` is when that line expires.
         """
         feature = allocation.request.feature
         owner = allocation.group_owner
@@ -219,24 +209,29 @@ class SeatWritePlanner:
         seats = self._resulting_seat_indexes(allocation)
         if owner is None:
             return [*self.table.plan_grant(grant, feature, version, seats)]
-        former = require_grant(owner)
-        if allocation.released_indexes or allocation.group != former.group:
-            former = _with_group_and_expiry(
-                former, allocation.group, min(former.license_expires_at, moved_ends)
+        owner_grant = require_grant(owner)
+        if allocation.released_indexes or allocation.group != owner_grant.group:
+            owner_grant = _with_group_and_expiry(
+                owner_grant, allocation.group, min(owner_grant.license_expires_at, expiry_cap)
             )
-        if grant.count > former.count:
-            # The new checkout is the largest of its group, so the former owner becomes a sharer.
+        if grant.count > owner_grant.count:
+            # The new checkout is now the largest, so the previous owner becomes a member.
             records = [*self.table.plan_grant(grant, feature, version, seats)]
-            records.append(self.groups.build_member_record(former, feature, version, owner.seq))
+            records.append(
+                self.groups.build_member_record(owner_grant, feature, version, owner.seq)
+            )
         else:
             records = [self.groups.build_member_record(grant, feature, version, self.table.seq + 1)]
-            if former is not owner.grant:
-                records += [replace(owner, index=e, version=version, grant=former) for e in seats]
+            if owner_grant is not owner.grant:
+                records += [
+                    replace(owner, index=index, version=version, grant=owner_grant)
+                    for index in seats
+                ]
         return records
 
     def _build_release_records(self, allocation: SeatAllocation) -> list[SeatRecord]:
-        """Return the records that free the old seats of a group that moves to other seats."""
-        # A seat that passes to a holder who makes way must not get a second record that frees it.
+        """Build the records that free a group's previous seats after it moves to other seats."""
+        # A seat that goes to a relocated holder must not also be freed.
         freed = sorted(
             {*allocation.released_indexes} - {index for _, index in allocation.relocations}
         )
@@ -244,11 +239,7 @@ class SeatWritePlanner:
         return [replace(seat, version=self.version, grant=None) for seat in seats if seat]
 
     def _resulting_seat_indexes(self, allocation: SeatAllocation) -> list[int]:
-        """Return the numbers of all seats that a checkout and its group hold after ``allocation``.
-
-        These are the seats that the group already holds and does not give up, followed by the newly
-        taken seats.
-        """
+        """Return the seats that the checkout's group retains, followed by the newly taken ones."""
         kept = [
             index
             for index in self._held_seat_indexes(allocation.group_owner)
@@ -268,45 +259,44 @@ class SeatWritePlanner:
     def plan_release(
         self, ids: Iterable[str], reason: str, *, is_replaced: bool = False
     ) -> tuple[list[SeatRecord], list[UsageEvent]]:
-        """Return the records that end the checkouts ``ids``, and the events for the log.
+        """Build the records and log events that release the checkouts ``ids``.
 
-        If the owner of a group ends, its seats pass to a sharer that is not in ``ids``. So pass all
-        checkouts that end together in a single call, or the seats could pass to one of them.
+        A group owner's seats are transferred to a member that is not in ``ids``. Checkouts that are
+        released together must therefore be passed in a single call.
 
         Args:
-            ids: The ids of the checkouts.
-            reason: Why they end, for the log, such as ``EXPIRED``. Empty means that their clients
-                have returned them. Only in that case does a LINGER rule apply to the seats.
-            is_replaced: True if a new loan or lease takes over the seats. No seats then pass to a
-                sharer.
+            ids: The checkout IDs.
+            reason: The reason to log, such as ``EXPIRED``. Empty for a check-in by the client,
+                which is the only case in which LINGER applies.
+            is_replaced: Whether a new checkout takes over the seats, in which case they are not
+                transferred to a member.
         """
         leaving = {
-            each: seat
+            grant_id: seat
             for checkout_id in ids
-            for each in (checkout_id, SUITE_PREFIX + checkout_id)
-            if (seat := self.table.first_seat(each))
+            for grant_id in (checkout_id, SUITE_PREFIX + checkout_id)
+            if (seat := self.table.first_seat(grant_id))
         }
         records: list[SeatRecord] = []
-        usage = []
+        events = []
         for seat in leaving.values():
             grant = require_grant(seat)
-            passed_on = (
+            transfer = (
                 ()
                 if is_replaced
                 else self.groups.plan_ownership_transfer(seat, leaving, self.version)
             )
             linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
-            after = lingering_grant(grant, linger_s) if linger_s else None
-            # The seats that pass to a sharer are not freed. ``passed_on`` has a record for each of
-            # them, and a last record that is not a seat.
-            freed = self.table.plan_release(grant.id, self.version, after)[len(passed_on[:-1]) :]
-            records += passed_on + freed
+            lingering = lingering_grant(grant, linger_s) if linger_s else None
+            # Transferred seats are not freed. The transfer's last record is not a seat.
+            freed = self.table.plan_release(grant.id, self.version, lingering)[len(transfer[:-1]) :]
+            records += transfer + freed
             if not _is_internal(grant):
                 feature = get_feature(seat)
                 seats = 0 if is_group_member(seat) else len(freed)
                 event = seat_event("IN", feature, grant, seq=seat.seq, seats=seats, reason=reason)
-                usage.append(event)
-        return records, usage
+                events.append(event)
+        return records, events
 
     def find_license_line(self, seat: SeatRecord) -> PoolLine | None:
         """Return the license line of a checkout's seats; None if the pool has no license lines."""
@@ -319,11 +309,10 @@ class SeatWritePlanner:
     def _find_effective_line(
         self, feature: str, version: str, indexes: list[int]
     ) -> PoolLine | None:
-        """Return the license line whose end date and VENDOR_STRING apply to the seats ``indexes``.
+        """Return the license line whose terms, such as the expiry date, apply to these seats.
 
-        The seats may belong to several lines. Of the lines that are valid now and cover
-        ``version``, the line that ends first is returned. If no such line has any of the seats,
-        another line of the feature stands in. The result is None if the feature has no lines.
+        If the seats belong to several valid lines that cover ``version``, the one that expires
+        first applies. Return None if the feature has no license lines.
         """
         lines = self.config.lines.get(feature, ())
         if len(lines) < 2:
@@ -333,29 +322,25 @@ class SeatWritePlanner:
             for span in all_spans(lines)
             if span.line.is_valid_at(self.wall_s) and covers_version(span.line, version)
         ]
-        if own := lines_for_seats(valid, sorted(indexes)):
-            return min(own, key=_until_s)
-        # A new license may have renumbered the seats. Take the valid line that ends last, or the
-        # invalid line that ends last if no line is valid for this version.
+        if seat_lines := lines_for_seats(valid, sorted(indexes)):
+            return min(seat_lines, key=_until_s)
+        # A new license may have renumbered the seats. Fall back to the line that expires last,
+        # preferring valid lines.
         return max([span.line for span in valid] or lines, key=_until_s)
 
-    def _held_seat_indexes(self, first: SeatRecord | None) -> list[int]:
+    def _held_seat_indexes(self, record: SeatRecord | None) -> list[int]:
         return (
-            [seat.index for seat in self.table.seats_held_by(require_grant(first).id)]
-            if first
+            [seat.index for seat in self.table.seats_held_by(require_grant(record).id)]
+            if record
             else []
         )
 
 
-def _with_group_and_expiry(grant: SeatGrant, group: str, license_ends: float) -> SeatGrant:
+def _with_group_and_expiry(grant: SeatGrant, group: str, license_expiry: float) -> SeatGrant:
     client = {k: v for k, v in grant.holder_with_metadata.items() if k not in {"_group", "_ends"}}
-    return replace(grant, holder_json=encode_holder(client, group, license_ends))
+    return replace(grant, holder_json=encode_holder(client, group, license_expiry))
 
 
 def _is_internal(grant: SeatGrant) -> bool:
-    """Whether ``grant`` is an entry of the server's own bookkeeping, and not a lease or loan.
-
-    The seat table also uses `SeatGrant` objects for places in a queue, lingering seats and removed
-    checkout ids. When such an entry ends, no return is logged.
-    """
+    """Whether ``grant`` is a queue entry, lingering seat or tombstone, which logs no check-in."""
     return grant.id.startswith((QUEUED_PREFIX, LINGER_PREFIX, REMOVED_PREFIX))

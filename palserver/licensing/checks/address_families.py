@@ -1,7 +1,7 @@
-"""Find the rules of an options file that name addresses of only one family, IPv4 or IPv6.
+"""Find options file rules that cover only one address family, IPv4 or IPv6.
 
-A server that listens on both families sees a computer under the address by which it connects. With
-``EXCLUDE MESH INTERNET 10.7.0.*``, a computer of that network still gets a seat over IPv6.
+Rules match the address that a client connects from. On a dual-stack server, a client can therefore
+bypass ``EXCLUDE MESH INTERNET 10.7.0.*`` by connecting over IPv6.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ from palserver.model.license_lines import PoolLine
 def find_single_family_rules(
     options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLine]]
 ) -> dict[Family, list[int]]:
-    """Return the line numbers of an options file's rules that cover only IPv4 or only IPv6.
+    """Return the line numbers of the rules that cover only IPv4 or only IPv6, by family.
 
-    A rule is listed under its address family if no rule with the same feature and keyword names the
-    other family. For example, ``EXCLUDE MESH INTERNET 10.7.0.*`` on line 4 gives ``{"IPv4": [4]}``,
-    unless an EXCLUDE for MESH or an EXCLUDEALL names an IPv6 address.
+    Clients can bypass such rules by using the other family. For example, ``EXCLUDE MESH INTERNET
+    10.7.0.*`` on line 4 gives ``{"IPv4": [4]}``, unless MESH also has an IPv6 exclusion.
     """
     if options is None:
         return {}
@@ -50,26 +49,25 @@ def find_single_family_rules(
 
 
 def address_family_alerts(
-    one_family: Mapping[Family, Sequence[int]], addresses: Sequence[str]
+    rule_lines: Mapping[Family, Sequence[int]], listen_addresses: Sequence[str]
 ) -> Iterator[Alert]:
-    """Yield warnings of rules that name only IPv4 or only IPv6, if the server listens on both.
+    """Warn about rules that cover only IPv4 or only IPv6, if the server listens on both.
 
-    ``one_family`` has the line numbers of such rules in the options file, by address family.
-    ``addresses`` are the IP addresses on which the server listens. The address ``::`` counts for
-    both families.
+    ``rule_lines`` has the line numbers of those rules in the options file, by address family.
     """
-    if "::" not in addresses and len({":" in each for each in addresses}) < 2:
+    if "::" not in listen_addresses and len({":" in address for address in listen_addresses}) < 2:
         return
-    for family, numbers in one_family.items():
+    for family, numbers in rule_lines.items():
         other = _other_family(family)
         lines = (
             f"line{'s' if len(numbers) > 1 else ''} {abbreviate_names([str(n) for n in numbers])}"
         )
         text = (
-            f"Rules of the options file name only {family} addresses ({lines}), but the server also"
-            f" listens on {other}. They do not match a computer that connects by {other}. Add the"
-            f" {other} addresses, for MAX and RESERVE in one HOST_GROUP with the others, and run"
-            f" `palserver reread`. Or give --listen an {family} address, and restart the server."
+            f"Some rules in the options file list only {family} addresses ({lines}), but the server"
+            f" also listens on {other}. These rules do not match clients that connect over {other}."
+            f" Add the {other} addresses and run `palserver reread`. For MAX and RESERVE, put both"
+            f" kinds of address in one HOST_GROUP. Alternatively, set --listen to an {family}"
+            " address and restart the server."
         )
         yield Alert(kind="options", text=text)
 

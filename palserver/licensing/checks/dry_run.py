@@ -1,7 +1,7 @@
-"""Preview which of the present holders a new license or options file would deny.
+"""Predict which current holders a new license or options file would deny.
 
-The checkout of each holder is replayed against a separate `LicenseService`, which has the new files
-and an empty seat table. So the preview needs no copy of the licensing rules.
+Each checkout is replayed against a separate `LicenseService` with the new files and an empty seat
+table, so the dry run does not have to duplicate the licensing rules.
 """
 
 from __future__ import annotations
@@ -20,10 +20,7 @@ from palserver.model.seats import RecordVersion, SeatRecord, SeatTable, require_
 
 
 class PredictedDenial(NamedTuple):
-    """A checkout that a new license or options file would deny.
-
-    ``reason`` is the type of the refusal, such as ``excluded``, and ``detail`` is its message.
-    """
+    """A checkout that would be denied, with the error type (such as ``excluded``) and message."""
 
     request: Checkout
     reason: str
@@ -31,7 +28,7 @@ class PredictedDenial(NamedTuple):
 
 
 class _NullWriteLog:
-    """A `WriteLog` that stores nothing, for the preview of a new license or options file."""
+    """A `SeatWriteLog` that stores nothing."""
 
     term = 1
     next_version = RecordVersion(1, 1)
@@ -43,11 +40,10 @@ class _NullWriteLog:
 def preview_denials(
     config: NodeConfig, held: Iterable[SeatRecord], wall_s: float
 ) -> dict[str, PredictedDenial]:
-    """Return the present holders whom ``config`` would deny if they asked again, by checkout id.
+    """Return the current checkouts that ``config`` would deny if requested again, by ID.
 
-    ``held`` has the record of the first seat of each checkout. The checkouts are replayed in the
-    order in which they were granted. If ``config`` has 3 seats for 5 holders, the last 2 are
-    denied.
+    ``held`` has each checkout's first seat record. Checkouts are replayed in the order they were
+    granted, so if ``config`` has 3 seats for 5 holders, the last 2 are denied.
     """
     table = SeatTable(config.features, now=0.0)
     log = _NullWriteLog()
@@ -57,7 +53,7 @@ def preview_denials(
     denied = {}
     for seat in sorted(held, key=lambda seat: seat.seq):
         grant = require_grant(seat)
-        # A component brings the seat of its suite along.
+        # Suite seats are not replayed, because checking out the component takes them again.
         if get_feature(seat) not in config.features or grant.id.startswith(SUITE_PREFIX):
             continue
         if is_lingering(grant):

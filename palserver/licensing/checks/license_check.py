@@ -1,8 +1,7 @@
-"""Refuse a license file that is for another machine, or was altered (T12).
+"""Reject a license file that was tampered with or issued for another machine (T12).
 
-This module has its own code to verify signatures. If it used the code of
-``palclient.licenses.file.signing``, a mistake there could affect signing and verifying alike, and
-go unnoticed.
+Signature verification is deliberately independent of ``palclient.licenses.file.signing``. A bug in
+shared code could affect signing and verification alike, and go unnoticed.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ WRONG_HOST = -9
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LicenseRejection:
-    """The reason why a server refuses to start with a license file.
+    """The reason why a server cannot start with a license file.
 
     Attributes:
-        code: FLEXnet's error number.
-        line: The number of the faulty line in the file, from 1.
-        reason: A sentence that says what is wrong.
+        code: The FLEXnet error number.
+        line: The 1-based number of the offending line.
+        reason: A sentence that describes the problem.
     """
 
     code: int
@@ -46,25 +45,21 @@ class LicenseRejection:
 def check_license_file(
     license_file: LicenseFile, local_hostids: Collection[str]
 ) -> LicenseRejection | None:
-    """Return why a machine with ``own_hostids`` may not serve a license file, or None (T12).
+    """Return the reason why this machine may not serve a license file, or None if it may.
 
-    There are three reasons:
-
-    - A SERVER line has an error. Errors on other lines are tolerated; those lines license nothing.
-    - No SERVER line names this machine.
-    - A FEATURE or PACKAGE line has a wrong signature, or none. This is checked only if some line
-      has a signature in palclient's own form, and ``palclient[signing]`` is installed.
+    The SERVER lines must be valid, one of them must match this machine, and no signed line may have
+    been modified. Syntax errors on other lines are tolerated; those lines just provide no seats.
     """
     if license_file.server_errors:
         return _check_server_lines(license_file)
     if not any(is_hostid_of(server.hostid, local_hostids) for server in license_file.servers):
-        own = " or ".join(sorted(local_hostids)) or "which has none"
-        reason = f"No SERVER line has the host ID of this machine, {own}."
+        hostids = " or ".join(sorted(local_hostids)) or "none found"
+        reason = f"No SERVER line matches the host ID of this machine ({hostids})."
         return _reject_server_lines(license_file, WRONG_HOST, reason)
     for line in find_tampered_lines(license_file):
         reason = (
-            f"The signature of {line.name} does not fit: the line, or a host ID of a SERVER line,"
-            " was changed after it was signed."
+            f"The signature of {line.name} is invalid. This line or the host ID on a SERVER line"
+            " was changed after the license was signed."
         )
         return LicenseRejection(
             code=BAD_SIGNATURE, path=license_file.path, line=line.line, reason=reason
@@ -73,7 +68,7 @@ def check_license_file(
 
 
 def _check_server_lines(license_file: LicenseFile) -> LicenseRejection | None:
-    """Return an objection for the first error on a SERVER line; None if there is no such error."""
+    """Return a rejection for the first invalid SERVER line, if any."""
     for error in license_file.server_errors:
         path = license_file.path
         line = error.line
@@ -87,34 +82,35 @@ def _reject_server_lines(license_file: LicenseFile, code: int, reason: str) -> L
 
 
 def find_tampered_lines(license_file: LicenseFile) -> list[FeatureLine | PackageLine]:
-    """Return the FEATURE and PACKAGE lines whose signature is wrong or missing.
+    """Return the FEATURE and PACKAGE lines whose signature is invalid or missing.
 
-    The list is empty if no line has a signature of palclient's form, or if the optional dependency
-    ``palclient[signing]`` is not installed.
+    Verification is skipped if no line has a signature in palclient's format, or if the optional
+    dependency ``palclient[signing]`` is not installed.
     """
     lines: list[FeatureLine | PackageLine] = [*license_file.features, *license_file.packages]
     if not any(parse_sign_value(line.sign or "") for line in lines):
         return []
     try:
         return [
-            each
-            for each in lines
-            if not _is_valid_signature(each.sign or "", build_signed_payload(license_file, each))
+            line
+            for line in lines
+            if not _is_valid_signature(line.sign or "", build_signed_payload(license_file, line))
         ]
     except ModuleNotFoundError:
         return []
 
 
-def _is_valid_signature(sign: str, text: bytes) -> bool:
+def _is_valid_signature(sign_value: str, payload: bytes) -> bool:
+    """Verify ``payload`` against a ``SIGN=`` value, which holds an Ed25519 key and signature."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-    parts = parse_sign_value(sign)
+    parts = parse_sign_value(sign_value)
     if parts is None:
         return False
     try:
-        Ed25519PublicKey.from_public_bytes(parts[0]).verify(parts[1], text)
-    # ValueError: these bytes are not a public key.
+        Ed25519PublicKey.from_public_bytes(parts[0]).verify(parts[1], payload)
+    # ValueError means that the public key is malformed.
     except (InvalidSignature, ValueError):
         return False
     return True

@@ -1,11 +1,10 @@
-"""Find the features that an options file denies to every client, to warn of such a file.
+"""Find the features that an options file denies to every client, so that the server can warn.
 
-The rules are tried on made-up clients. Two of these clients have user and host names that no rule
-mentions. The other clients have the names that INCLUDE, MAX and RESERVE rules mention. A feature is
-reported only if all of them are denied.
+The rules are evaluated for sample clients: two that no rule mentions, and others built from the
+names in INCLUDE, MAX and RESERVE rules. A feature is reported only if all of them are denied.
 
-A wildcard, as in ``INCLUDE DRAW HOST lab*``, admits names that cannot all be tried. Such a feature
-is reported only if EXCLUDE rules bar everybody.
+A wildcard, as in ``INCLUDE DRAW HOST lab*``, matches too many names to try. Such a feature is
+reported only if EXCLUDE rules deny everyone.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from palserver.model.license_lines import PoolLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_KEY
 
 MAX_SAMPLE_CLIENTS = 200
-"""The most made-up clients that are tried for one feature."""
+"""The maximum number of sample clients to evaluate per feature."""
 
 _ALLOW_KEYWORDS = frozenset({"INCLUDE", "INCLUDEALL", "MAX", "RESERVE"})
 _CLIENT_FIELD_BY_RULE_TYPE = {
@@ -32,8 +31,7 @@ _CLIENT_FIELD_BY_RULE_TYPE = {
     "DISPLAY": "display",
     "INTERNET": ADDRESS_KEY,
 }
-# Two clients that no rule names. Their names and addresses have nothing in common, so only a rule
-# for everybody matches both.
+# These clients have nothing in common, so only a catch-all rule matches both.
 _UNLISTED_CLIENTS = (
     {"user": "q7zk", "host": "q7zk", "display": "", ADDRESS_KEY: "192.0.2.77"},
     {"user": "Wx9", "host": "Wx9", "display": "", ADDRESS_KEY: "203.5.113.4"},
@@ -43,9 +41,10 @@ _UNLISTED_CLIENTS = (
 def find_locked_out_features(
     options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLine]]
 ) -> dict[str, str]:
-    """Return the features that the options file denies to every client, each with the cause.
+    """Map each feature that the options file denies to every client to an explanation.
 
-    The cause is a sentence that names a line of the options file.
+    This catches configuration mistakes by evaluating the rules for sample clients: some that no
+    rule mentions, and those that the rules explicitly allow.
     """
     if options is None:
         return {}
@@ -72,18 +71,18 @@ def find_locked_out_features(
 
 
 def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:
-    refused = rules.check_access(feature, client)
-    return refused is not None and str(refused.body["type"]).endswith(":excluded")
+    error = rules.check_access(feature, client)
+    return error is not None and str(error.body["type"]).endswith(":excluded")
 
 
 def _explain_denial(rules: OptionRules, feature: str, seats: int, client: Holder) -> str:
-    """Return why the options file denies a client even if all seats are free; else ""."""
-    if refused := rules.check_access(feature, client):
-        return str(refused.body["detail"])
-    kind = rules.get_quotas(feature, client)
-    if limit := next((each for each in kind.limits if not each.seats), None):
-        return f"Line {limit.line} of the options file has a MAX of 0."
-    if not kind.reserve_lines and rules.count_reserved_for_any_version(feature) >= seats > 0:
+    """Explain why the options file denies a client even when all seats are free, or return ""."""
+    if error := rules.check_access(feature, client):
+        return str(error.body["detail"])
+    quotas = rules.get_quotas(feature, client)
+    if limit := next((each for each in quotas.limits if not each.seats), None):
+        return f"Line {limit.line} of the options file sets MAX to 0."
+    if not quotas.reserve_lines and rules.count_reserved_for_any_version(feature) >= seats > 0:
         return f"The options file reserves all seats (line {rules.reserve_rules(feature)[0].line})."
     return ""
 
@@ -91,7 +90,10 @@ def _explain_denial(rules: OptionRules, feature: str, seats: int, client: Holder
 def _iter_client_values(
     rules: Iterable[OptionRule], groups: Mapping[tuple[str, str], Sequence[str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield each name in these rules or their groups, as a pair such as ``("user", "ann")``."""
+    """Yield a ``(field, value)`` pair, such as ``("user", "ann")``, for each name in ``rules``.
+
+    Groups are expanded to their members, and names that could never match a client are skipped.
+    """
     for rule in rules:
         kind = rule.type or ""
         name = rule.name or ""
@@ -102,20 +104,22 @@ def _iter_client_values(
                 yield ADDRESS_KEY if is_address else _CLIENT_FIELD_BY_RULE_TYPE[plain], each
 
 
-def _build_sample_clients(names: Iterable[tuple[str, str]]) -> list[Holder]:
-    """Return made-up clients with each combination of these users, hosts, displays and addresses.
+def _build_sample_clients(field_values: Iterable[tuple[str, str]]) -> list[Holder]:
+    """Build a client for every combination of user, host, display and address, to test rules on.
 
-    The list is empty if a name has a wildcard, or if there are more than `MAX_SAMPLE_CLIENTS`
-    combinations.
+    Each field takes the given values, plus placeholders that no rule mentions. Return an empty list
+    if the test cannot be exhaustive, because of a wildcard or too many combinations.
     """
     values = {
-        member: [each[member] for each in _UNLISTED_CLIENTS] for member in _UNLISTED_CLIENTS[0]
+        field: [client[field] for client in _UNLISTED_CLIENTS] for field in _UNLISTED_CLIENTS[0]
     }
     values["display"] = [""]
-    for member, name in islice(names, MAX_SAMPLE_CLIENTS):
-        if "*" in name:
+    for field, value in islice(field_values, MAX_SAMPLE_CLIENTS):
+        if "*" in value:
             return []
-        values[member].append(name)
+        values[field].append(value)
     if prod(map(len, values.values())) > MAX_SAMPLE_CLIENTS:
         return []
-    return [dict(zip(values, each, strict=True)) for each in product(*values.values())]
+    return [
+        dict(zip(values, combination, strict=True)) for combination in product(*values.values())
+    ]

@@ -1,4 +1,4 @@
-"""Decide on a client's request to return seats, or to give up places in a queue."""
+"""Handle requests to check in seats or cancel queued checkouts."""
 
 from __future__ import annotations
 
@@ -13,47 +13,49 @@ from palserver.model.seats import CheckoutTombstone
 
 
 def handle_checkin(state: MasterTermState, request: Return, now: float) -> RequestDecision:
-    """Free the seats of the checkouts that a client returns, and record each id as returned.
+    """Release the checkouts that a client checks in, and store a tombstone for each ID.
 
-    An unknown id is recorded too, because a return can overtake its checkout on the network.
-    Without the record, the late checkout would get seats that no program uses.
+    Unknown IDs get a tombstone too, because a check-in can overtake its checkout on the network.
+    The late checkout would otherwise be granted seats that nobody uses.
     """
     version = state.write_log.next_version
     results: dict[str, bool] = {}
-    needs_op = 0
+    required_write = 0
     ids = tuple(dict.fromkeys(request.ids))
-    returnable = _limit_to_write_capacity(state, ids)
-    records, usage = state.release(returnable, now)
+    accepted_ids = _limit_to_write_capacity(state, ids)
+    records, events = state.release(accepted_ids, now)
     if request.idle:
-        # IDLE is set afterwards: `release` lets no seat linger if it is given a reason.
-        idle = request.idle | {SUITE_PREFIX + each for each in request.idle}
-        usage = [replace(e, reason="IDLE") if e.checkout.id in idle else e for e in usage]
-    for checkout_id in returnable:
+        # Set the reason afterward, because passing one to `release` would disable LINGER.
+        idle_ids = request.idle | {SUITE_PREFIX + checkout_id for checkout_id in request.idle}
+        events = [
+            replace(event, reason="IDLE") if event.checkout.id in idle_ids else event
+            for event in events
+        ]
+    for checkout_id in accepted_ids:
         seat = state.table.first_seat(checkout_id)
-        dead = state.table.get_tombstone(checkout_id)
+        tombstone = state.table.get_tombstone(checkout_id)
         results[checkout_id] = seat is not None
-        freed, left = state.leave_queue(checkout_id, "GIVEN UP")
-        records += freed
-        usage += left
-        if dead is not None:
-            needs_op = max(needs_op, state.get_write_number(dead))
+        queue_records, queue_events = state.leave_queue(checkout_id, "GIVEN UP")
+        records += queue_records
+        events += queue_events
+        if tombstone is not None:
+            required_write = max(required_write, state.get_write_number(tombstone))
             continue
         records.append(CheckoutTombstone(id=checkout_id, version=version))
     if len(results) < len(ids):
-        reply = replace(BUSY_RESPONSE, body={**BUSY_RESPONSE.body, "may_have_acted": True})
+        response = replace(BUSY_RESPONSE, body={**BUSY_RESPONSE.body, "may_have_acted": True})
     elif request.single:
-        reply = ApiResponse(status=200, body={"returned": results[ids[0]]})
+        response = ApiResponse(status=200, body={"returned": results[ids[0]]})
     else:
-        reply = ApiResponse(status=200, body={"results": results})
-    return state.build_decision(reply, records, usage, needs_op)
+        response = ApiResponse(status=200, body={"results": results})
+    return state.build_decision(response, records, events, required_write)
 
 
 def _limit_to_write_capacity(state: MasterTermState, ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the first checkout ``ids`` of a return, as many as the master can handle now.
+    """Return the leading checkout ``ids`` that can be released without overloading the store.
 
-    Usually that is all of them. But each freed seat is one more record to store, and the master may
-    be behind with storing. Once `MAX_PENDING_RECORDS` records are waiting, the result stops before the
-    next checkout that has more than one seat. The client must send the remaining ids again.
+    Each released seat adds a record to the write backlog. Once the backlog is full, stop at the
+    next multi-seat checkout; the client must retry the remaining IDs.
     """
     backlog = 0
     for index, checkout_id in enumerate(ids):

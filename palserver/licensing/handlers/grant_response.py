@@ -1,4 +1,4 @@
-"""The body of the reply that grants a checkout."""
+"""Build the response body for a granted checkout."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord, require_grant
 
 RENEWALS_PER_TTL = 3
-"""A client should renew often enough that three tries fit into one ttl."""
+"""How many renewal attempts a client should be able to make within one TTL."""
 
 
 def build_grant_body(
@@ -23,10 +23,10 @@ def build_grant_body(
     waited_s: float,
     now: float,
 ) -> dict[str, object]:
-    """Return the body of the reply that grants a checkout.
+    """Build the response body for a granted checkout.
 
-    The body describes the lease. It also says for how long this client could borrow the feature,
-    and after how many idle seconds the program must return its seat.
+    Besides the lease itself, it reports the policies that the client needs to know: how long it may
+    borrow the feature, who may share a borrowed seat, and the idle timeout.
     """
     body = _build_lease_fields(seat, line, waited_s)
     wall_s = state.config.wall_epoch_s + now
@@ -47,15 +47,15 @@ def build_grant_body(
 def _build_lease_fields(
     seat: SeatRecord, line: PoolLine | None, waited_s: float
 ) -> dict[str, object]:
-    """Return the part of a grant's reply that describes the lease: its id, seats, ttl and dates."""
+    """Return the JSON fields that describe a granted lease to the client."""
     grant = require_grant(seat)
-    more = {"borrowed_until": format_utc(grant.borrowed_until)} if grant.borrowed_until else {}
+    optional = {"borrowed_until": format_utc(grant.borrowed_until)} if grant.borrowed_until else {}
     if line is not None and line.shows_terms:
-        more |= {
+        optional |= {
             "license_expires": format_expiry_date(line.until_s),
             "vendor_string": line.vendor_string,
         }
-    return more | {
+    return optional | {
         "id": grant.id,
         "feature": get_feature(seat),
         "version": grant.version,

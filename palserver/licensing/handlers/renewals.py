@@ -1,8 +1,7 @@
-"""Decide on a request that renews leases.
+"""Handle lease renewals.
 
-A renewal usually stores nothing: it only changes the end of the lease in the master's memory. So
-etcd cannot refuse a renewal by a deposed master, as it refuses the write of a checkout. The caller
-must therefore check that this server is still master.
+A renewal usually only updates an expiry time in memory. Since nothing is written, etcd cannot fence
+off a deposed master as it does for checkouts. The caller must check that it is still the master.
 """
 
 from __future__ import annotations
@@ -27,41 +26,45 @@ _LEASE_REMOVED = {**_LEASE_UNKNOWN, "removed": True}
 def handle_renewal(
     state: MasterTermState, request: Renew, waited_s: float, now: float
 ) -> RequestDecision:
-    """Extend each lease that is held, and tell the client which ids are unknown."""
+    """Renew the requested leases, and report each one's TTL or that it no longer exists.
+
+    Leases whose license has expired are revoked instead. Borrowed seats cannot be renewed.
+    """
     results: dict[str, object] = {}
-    needs_op = 0
-    ended = state.find_unlicensed_leases(request.ids, now)
-    # An ended lease may pass its shared seats to another lease of this request. With a longer ttl
-    # that lease would get two different records in one write, so its ttl grows at the next renewal.
-    longer = {} if ended else _plan_ttl_increases(state, request.ids)
+    required_write = 0
+    revoked_ids = state.find_unlicensed_leases(request.ids, now)
+    # Revoking a lease can transfer its seats to another lease in this request. Defer TTL increases
+    # in that case, so that one write never has two records for the same seat.
+    ttl_updates = {} if revoked_ids else _plan_ttl_increases(state, request.ids)
     for checkout_id in request.ids:
         seat = state.table.first_seat(checkout_id)
-        if seat is None or require_grant(seat).borrowed_until or checkout_id in ended:
+        if seat is None or require_grant(seat).borrowed_until or checkout_id in revoked_ids:
             is_removed = state.table.first_seat(REMOVED_PREFIX + checkout_id) is not None
             results[checkout_id] = _LEASE_REMOVED if is_removed else _LEASE_UNKNOWN
             continue
-        grant = require_grant(longer[checkout_id][0] if checkout_id in longer else seat)
+        grant = require_grant(ttl_updates[checkout_id][0] if checkout_id in ttl_updates else seat)
         state.extend_lease(grant, now)
-        # Confirm no seat whose grant is not stored yet: the next master might not know it.
-        needs_op = max(needs_op, state.get_write_number(seat))
+        # Wait until the grant is stored before confirming it, or a failover could lose it.
+        required_write = max(required_write, state.get_write_number(seat))
         results[checkout_id] = {"ttl_s": grant.ttl_s}
     body = {"results": results, "waited_s": waited_s}
-    records, usage = state.release(ended, now, reason=LICENSE_ENDED)
-    records += chain.from_iterable(longer.values())
-    return state.build_decision(ApiResponse(status=200, body=body), records, usage, needs_op)
+    records, events = state.release(revoked_ids, now, reason=LICENSE_ENDED)
+    records += chain.from_iterable(ttl_updates.values())
+    return state.build_decision(ApiResponse(status=200, body=body), records, events, required_write)
 
 
 def _plan_ttl_increases(
     state: MasterTermState, ids: Iterable[str]
 ) -> Mapping[str, Sequence[SeatRecord]]:
-    """Return new records, by checkout id, for the leases that now get a longer ttl.
+    """Return updated records, by checkout ID, for the leases whose TTL should increase.
 
-    The result is empty unless the master has raised the ttl because of the number of clients.
+    The master extends the TTL when it has so many clients that they need longer to reconnect after
+    a failover. The update is deferred while the write backlog is full.
     """
     if not state.extended_ttl_s or state.write_log.count_pending_records() >= MAX_PENDING_RECORDS:
         return {}
     version = state.write_log.next_version
-    usual_s = state.config.ttl_s
+    default_ttl_s = state.config.ttl_s
     return build_ttl_extensions(
-        state.table, ids, version, default_ttl_s=usual_s, extended_ttl_s=state.extended_ttl_s
+        state.table, ids, version, default_ttl_s=default_ttl_s, extended_ttl_s=state.extended_ttl_s
     )

@@ -1,8 +1,7 @@
-"""Make the *usage report*, the reply to ``/v1/usage``: who holds seats, and who waits for one.
+"""Build the response to ``/v1/usage``, which lists holders and queued checkouts.
 
-A large report comes in pages. Each page starts at the seat number at which the page before it
-ended, so it needs no scan of the seat table. A seat has the same number at each server, so a client
-can go on reading after a failover.
+Large reports are paginated by seat index, so a page never needs a full scan of the seat table.
+Indexes are the same on every server, so a client can continue reading after a failover.
 """
 
 from __future__ import annotations
@@ -26,48 +25,38 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import SeatGrant, SeatRecord, SeatTable
 
 MAX_PAGE_ENTRIES = 500
-"""The most entries on one page of the reply to ``/v1/usage``.
-
-Other requests wait while a page is made, and this keeps their wait to about 10 ms.
-"""
+"""The page size. Building a page blocks other requests, and this limits that to about 10 ms."""
 
 MAX_CACHED_ENTRIES = 10 * MAX_PAGE_ENTRIES
-"""How many holders' entries for ``/v1/usage`` are cached; monitoring tools ask repeatedly."""
+"""Holder entries are cached because monitoring tools request the report repeatedly."""
 
 POSITIONS_PER_FEATURE = 10**10
-"""The factor that combines a feature's number and a seat's number into one position.
+"""A pagination cursor is ``feature number * POSITIONS_PER_FEATURE + seat index``.
 
-A client names a position to say where the next page of ``/v1/usage`` starts. It is the feature's
-number times this value, plus the seat's number. No feature has this many seats.
+No feature has this many seats.
 """
 
 SKIPPED_SEATS_PER_ENTRY = 20
-"""How many skipped seats count as one entry towards the size of a page of ``/v1/usage``.
+"""How many skipped seats count as one entry toward the page size.
 
-A checkout of several seats is listed under its first seat, and its other seats are skipped.
-Skipping takes time too, so it must count, or a page with large checkouts would take too long.
+A multi-seat checkout is listed only under its first seat, but skipping the rest takes time too.
 """
 
 Section = Literal["", "holders", "lingering", "queue"]
 
 EntryCache = dict[int, tuple[SeatRecord, Mapping[str, object]]]
-"""A cache of the holders' entries for ``/v1/usage``, by Python's ``id`` of the seat's record.
-
-A record is never changed, only replaced, so an entry cannot become outdated.
-"""
+"""Holder entries by the ``id()`` of their seat record, which is immutable, so none goes stale."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsageReportBuilder:
-    """Makes the reply to ``/v1/usage``, which lists each feature with its holders and its queue.
+    """Builds the usage report, which lists each feature with its holders and queue.
 
     Attributes:
-        counts: How many seats are held under each MAX, RESERVE and LINGER rule; None if the options
-            file has no such rule.
-        shows_ids: Whether to show the real checkout ids. Otherwise a hash stands for each, since
-            whoever knows an id can return its seats.
-        made: A cache of the holders' entries. It may be shared with earlier objects that had the
-            same ``shows_ids``.
+        counts: None if the options file has no MAX, RESERVE or LINGER rule.
+        show_ids: Show real checkout IDs instead of hashes. Anyone who knows an ID can check in its
+            seats.
+        entry_cache: May be shared between builders that have the same ``show_ids``.
     """
 
     config: NodeConfig
@@ -80,50 +69,42 @@ class UsageReportBuilder:
     entry_cache: EntryCache = field(default_factory=dict)
 
     def build_page(self, after: int | None, now: float) -> dict[str, object]:
-        """Return one page of the list of features and holders, as the reply to ``/v1/usage``.
+        """Build one page of the usage report, with a ``next`` cursor if more pages follow.
 
-        Args:
-            after: The field ``next`` of the previous page, or 0 for the first page. None is for a
-                client that does not ask for pages. It gets all pools, but only as many holders as
-                fit on one page.
-            now: The master's elapsed time.
+        ``after`` is the previous page's cursor, or 0 for the first page. Clients that do not
+        paginate pass None, and get all pools but only one page of holders.
         """
         pools: dict[str, dict[str, Any]] = {}
         if after is None:
             pools = {
                 feature: self._summarize_pool(feature, now) for feature in self.config.features
             }
-        body: dict[str, object] = {}
-        room: float = MAX_PAGE_ENTRIES
-        for position, feature, part, entry in self._iter_entries(after or 0, now):
-            if room <= 0 and part != "queue":
-                body["next"] = position
+        pagination: dict[str, object] = {}
+        budget: float = MAX_PAGE_ENTRIES
+        for cursor, feature, section, entry in self._iter_entries(after or 0, now):
+            if budget <= 0 and section != "queue":  # A queue is never split across pages.
+                pagination["next"] = cursor
                 break
-            if entry is None:
-                room -= 1 / SKIPPED_SEATS_PER_ENTRY
+            if entry is None:  # An additional seat of a checkout that is already listed.
+                budget -= 1 / SKIPPED_SEATS_PER_ENTRY
                 continue
             pool = pools.get(feature)
             if pool is None:
                 pool = pools[feature] = self._summarize_pool(feature, now)
-            if part:
-                pool[part].append(entry)
-            # Pools without holders count as well, but the clients without pages get all of them.
-            room -= 1 if part or after is not None else 0
-        return {"features": list(pools.values()), **body}
+            if section:
+                pool[section].append(entry)
+            # A pool's header also counts toward the page size, but only when paginating.
+            budget -= 1 if section or after is not None else 0
+        return {"features": list(pools.values()), **pagination}
 
     def _iter_entries(
         self, after: int, now: float
     ) -> Iterator[tuple[int, str, Section, Mapping[str, object] | None]]:
-        """Yield the contents of the usage report, item by item, from the position ``after``.
+        """Yield the usage report as ``(cursor, feature, section, entry)``, starting at ``after``.
 
-        Each item has four values:
-
-        1. Its position, a number that a client can pass to start the next page there.
-        2. The feature.
-        3. The list to which the entry belongs: "holders", "lingering" or "queue". The first item of
-           each feature has "" here, and only announces the feature.
-        4. The entry that describes a checkout. It is None for the second and further seats of a
-           checkout, which are not listed.
+        Each feature has its own block of pagination cursors, one per seat. It yields a header (with
+        an empty section), then its held seats, then its queue. A multi-seat checkout is listed only
+        once, so ``entry`` is None for its other seats.
         """
         first = 0
         for feature in self._list_features():
@@ -146,11 +127,10 @@ class UsageReportBuilder:
     def _describe_seat(
         self, seat: SeatRecord, now: float
     ) -> tuple[Section, Mapping[str, object] | None]:
-        """Return the name of the usage report's list for a held seat, and the entry for that list.
+        """Return the usage report section that a held seat belongs in, and its entry.
 
-        The name is "lingering" for a seat that lingers or is borrowed, as in FLEXnet, and otherwise
-        "holders". A checkout is listed only once, so the entry is None unless ``seat`` is the
-        checkout's first seat.
+        As in FLEXnet's lmstat, "lingering" lists both borrowed seats and seats kept after check-in.
+        A checkout is listed only under its first seat, so the entry is None for its other seats.
         """
         grant = seat.grant
         # A checkout is listed once, under its first seat.
@@ -174,15 +154,16 @@ class UsageReportBuilder:
         return "lingering", {**entry, **_linger_fields(end - now, total_s)}
 
     def _build_entry(
-        self, grant_id: str, asked: Checkout | SeatGrant, since_s: float
+        self, grant_id: str, checkout: Checkout | SeatGrant, since_s: float
     ) -> dict[str, object]:
+        """Build the usage report entry for a granted or queued checkout."""
         checkout_id = grant_id.removeprefix(SUITE_PREFIX)
         return {
             "id": checkout_id if self.show_ids else opaque_id(checkout_id),
-            "holder": dict(asked.holder),
-            "count": asked.count,
+            "holder": dict(checkout.holder),
+            "count": checkout.count,
             "since": format_utc(since_s),
-            "version": asked.version,
+            "version": checkout.version,
         }
 
     # --- pools ------------------------------------------------------------------------------------
@@ -192,18 +173,21 @@ class UsageReportBuilder:
         return [self._summarize_pool(feature, now) for feature in self._list_features()]
 
     def _list_features(self) -> list[str]:
-        """Return the licensed features, and formerly licensed features that still have holders."""
+        """Return the licensed features, plus any that are no longer licensed but still in use."""
         internal = QUEUE_POOL_PREFIX, MEMBER_POOL_PREFIX, REMOVED_POOL
-        others = [name for name in self.table.unlicensed_pools() if not name.startswith(internal)]
-        return [*self.config.features, *filter(self.table.seats_in_use, others)]
+        unlicensed = [
+            name for name in self.table.unlicensed_pools() if not name.startswith(internal)
+        ]
+        return [*self.config.features, *filter(self.table.seats_in_use, unlicensed)]
 
     def _summarize_pool(self, feature: str, now: float) -> dict[str, Any]:
+        """Return a feature's seat counts and license terms, with empty lists for its checkouts."""
         reservations = self._list_unused_reservations(feature)
         pool: dict[str, Any] = {
             "feature": feature,
             "total": self.config.features.get(feature, 0),
             "in_use": self.table.seats_in_use(feature),
-            "reserved": sum(int(str(each["count"])) for each in reservations),
+            "reserved": sum(int(str(reservation["count"])) for reservation in reservations),
             "queued": self.queue.length(feature),
             "holders": [],
             "lingering": [],
@@ -219,25 +203,24 @@ class UsageReportBuilder:
         return pool
 
     def _list_unused_reservations(self, feature: str) -> list[dict[str, object]]:
-        """Return type, name and unused seats of each RESERVE line that still has unused seats."""
+        """Return a usage report entry for each RESERVE rule that still has unused seats."""
         if self.counts is None:
             return []
-        left = self.counts.reservations(feature).unused_by_line()
+        unused = self.counts.reservations(feature).unused_by_line()
         return [
-            {"type": rule.type, "name": rule.name, "count": left[rule.line]}
+            {"type": rule.type, "name": rule.name, "count": unused[rule.line]}
             for rule in self.counts.rules.reserve_rules(feature)
-            if left[rule.line]
+            if unused[rule.line]
         ]
 
 
 def opaque_id(checkout_id: str) -> str:
-    """Return a name that stands for a checkout in reports, and is the same at each server.
+    """Hash a checkout ID for reports, since anyone who knows the real ID can check in its seats.
 
-    A report must not show the real checkout id, since whoever knows it can return the checkout's
-    seats. This name cannot be used for that.
+    The result is the same on every server.
     """
     return f"seat-{sha256(checkout_id.encode()).hexdigest()[:16]}"
 
 
-def _linger_fields(left_s: float, total_s: float) -> dict[str, object]:
-    return {"linger_s": round(max(left_s, 0.0), 3), "linger_total_s": round(total_s, 3)}
+def _linger_fields(remaining_s: float, total_s: float) -> dict[str, object]:
+    return {"linger_s": round(max(remaining_s, 0.0), 3), "linger_total_s": round(total_s, 3)}

@@ -1,7 +1,7 @@
-"""Who may borrow seats, and until when (B1, B4).
+"""Decide who may borrow seats for offline use, and for how long (B1, B4).
 
-A borrowed seat is a record of the seat table like any other, but it needs no renewals until a time
-that the master has chosen.
+A borrowed seat is a regular seat table record that needs no renewals until a time chosen by the
+master. A checkout is a borrow request if ``for_s``, the requested period, is nonzero.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from palserver.model.seats import SeatGrant
 from palserver.model.timing import HOUR_S, NEVER
 
 DEFAULT_BORROW_S = 168 * HOUR_S
-"""The longest loan if ``BORROW`` has no number: one week, as in FLEXnet.
+"""The maximum borrow period if ``BORROW`` has no value: one week, as in FLEXnet.
 
-It also applies to a feature that the fake triad serves without a license file.
+It also applies to features that the fake triad serves without a license file.
 """
 
 MAX_BORROW_S = 3650 * 24 * HOUR_S
-"""The longest loan that a request can ask for: ten years."""
+"""The longest borrow period that a client can request: ten years."""
 
 
 def check_borrow_allowed(
     request: Checkout, config: NodeConfig, rules: OptionRules | None
 ) -> ApiResponse | None:
-    """Return a refusal if the client may not borrow the requested feature; otherwise None."""
+    """Return an error if the server, options file or license forbids this client to borrow."""
     feature = request.feature
     lines = config.lines.get(request.feature, ())
     if config.borrowing_disabled_reason:
@@ -47,65 +47,63 @@ def check_borrow_allowed(
 def compute_borrow_expiry(
     request: Checkout, lines: Iterable[PoolLine], rules: OptionRules | None, wall_s: float
 ) -> float:
-    """Return when a loan that begins at ``wall_s`` ends, in seconds since 1970.
+    """Return the Unix time at which seats borrowed at ``wall_s`` expire.
 
-    The loan lasts for the requested time, unless a limit ends it earlier. The limits are
-    MAX_BORROW_HOURS of the options file, and the BORROW hours and end date of each license line in
-    ``lines``.
+    The requested period, ``request.for_s``, is capped by MAX_BORROW_HOURS in the options file, and
+    by the BORROW limit and expiry date of each of the seats' license ``lines``.
     """
     lines = [line for line in lines if line.max_borrow_s and line.is_valid_at(wall_s)]
-    longest_s = min((line.max_borrow_s for line in lines), default=DEFAULT_BORROW_S)
+    max_period_s = min((line.max_borrow_s for line in lines), default=DEFAULT_BORROW_S)
     if rules is not None:
-        longest_s = min(longest_s, rules.max_borrow_s(request.feature))
-    end = min((line.until_s for line in lines), default=NEVER)
-    return min(wall_s + min(request.for_s, longest_s), end)
+        max_period_s = min(max_period_s, rules.max_borrow_s(request.feature))
+    license_expiry = min((line.until_s for line in lines), default=NEVER)
+    return min(wall_s + min(request.for_s, max_period_s), license_expiry)
 
 
 def borrow_limit_s(
     request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
 ) -> float:
-    """Return the longest loan that BORROW and the options file allow this client; 0 for none."""
+    """Return how many seconds this client could borrow the feature for, or 0 if it may not.
+
+    This is the limit of the most generous valid license line, capped by the options file.
+    """
     lines = config.lines.get(request.feature, ())
-    fitting = [
+    line_limits = [
         line.max_borrow_s
         for line in lines
         if line.max_borrow_s and line.is_valid_at(wall_s) and covers_version(line, request.version)
     ]
-    longest_s = max(fitting, default=0.0) if lines else DEFAULT_BORROW_S
-    if not longest_s or check_borrow_allowed(request, config, rules):
+    license_limit_s = max(line_limits, default=0.0) if lines else DEFAULT_BORROW_S
+    if not license_limit_s or check_borrow_allowed(request, config, rules):
         return 0.0
-    return min(longest_s, rules.max_borrow_s(request.feature) if rules else NEVER, MAX_BORROW_S)
+    return min(
+        license_limit_s, rules.max_borrow_s(request.feature) if rules else NEVER, MAX_BORROW_S
+    )
 
 
 def borrow_sharing_fields(
-    request: Checkout, line: PoolLine | None, config: NodeConfig
+    request: Checkout, seat_line: PoolLine | None, config: NodeConfig
 ) -> list[str] | None:
-    """Return the fields, such as user and host, in which programs must agree to share a loan.
+    """Return the fields (such as user and host) that must match to share a borrowed seat.
 
-    The fields are those that DUP_GROUP names on the loan's license ``line``. The result is None if
-    the line has no DUP_GROUP, and programs then cannot share the loan.
-
-    A loan of several seats, or of a suite's component, may involve further license lines. The
-    result then has the fields of all these lines, and is None if any of them lacks DUP_GROUP.
+    Each license line lists such fields in its DUP_GROUP. If several lines are involved, including
+    those of the feature's suite, all must be satisfied. Return None if any forbids sharing.
     """
-    if line is None:
+    if seat_line is None:
         return None
-    # The seats of a larger loan may come from any line of the pool.
-    lines = [line] if request.count == 1 else list(config.lines.get(request.feature, ()))
-    lines += config.lines.get(line.suite, ())
-    if any(each.shared_by is None for each in lines):
+    # The seats of a multi-seat checkout may come from any line in the pool.
+    lines = [seat_line] if request.count == 1 else list(config.lines.get(request.feature, ()))
+    lines += config.lines.get(seat_line.suite, ())
+    if any(line.shared_by is None for line in lines):
         return None
-    return sorted({member for each in lines for member in each.shared_by or ()})
+    return sorted({field for line in lines for field in line.shared_by or ()})
 
 
 def can_take_over(request: Checkout, held: SeatGrant) -> bool:
-    """Whether ``request`` may take over the seats of ``held``, the checkout that it replaces (B7).
+    """Whether ``request`` may take over the seats of ``held``, the checkout that it replaces.
 
-    If ``held`` is a lease, the request must be for a loan, with the same holder and the same number
-    of seats.
-
-    If ``held`` is a loan, the request must come from the same user and host. It may be for a loan
-    of the same number of seats, or for a lease of that number or fewer.
+    A lease can only be converted to a borrow, by the same holder. A borrow can be extended, or
+    converted back to a lease of some or all of its seats.
     """
     if not held.borrowed_until:
         return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)
@@ -115,16 +113,16 @@ def can_take_over(request: Checkout, held: SeatGrant) -> bool:
 
 
 def is_same_user_and_host(request: Checkout, held: SeatGrant) -> bool:
-    """Whether a request comes from the user and the computer that hold a checkout."""
+    """Whether ``request`` comes from the same user and host as the checkout ``held``."""
     return all(held.holder.get(name) == request.holder.get(name) for name in ("user", "host"))
 
 
 def check_borrow_lowwater(
     request: Checkout, total: int, borrowed: int, rules: OptionRules
 ) -> ApiResponse | None:
-    """Return a refusal if a loan would leave fewer unborrowed seats than BORROW_LOWWATER demands.
+    """Return an error if borrowing would leave too few seats for online use (BORROW_LOWWATER).
 
-    With a ``total`` of 10 seats and a BORROW_LOWWATER of 3, at most 7 can be borrowed.
+    For example, with a ``total`` of 10 seats and a low-water mark of 3, at most 7 can be borrowed.
     """
     rule = rules.borrow_lowwater(request.feature)
     if rule is None or not (kept := rule.count) or borrowed + request.count <= total - kept:

@@ -1,8 +1,8 @@
-"""Look up which rules of an options file apply to a feature and a client (G7).
+"""Look up the options file rules that apply to a feature and a client (G7).
 
-A checkout must pass EXCLUDE, then INCLUDE where its feature has such a list, then MAX, then
-RESERVE. The first two are decided here. The others depend on the held seats, so `allocation`
-decides them.
+A checkout must pass EXCLUDE, INCLUDE (if the feature has such rules), MAX and RESERVE, in that
+order. The first two are checked here. The others depend on current usage, so `allocation` checks
+them.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ from palserver.model.requests import ADDRESS_KEY, Checkout
 from palserver.model.timing import HOUR_S
 
 Holder = Mapping[str, object]
-"""A client as the rules see it: its user, host, display and address."""
+"""The client fields that rules match against: user, host, display and address."""
 
 _CLIENT_FIELDS = ("user", "host", "display", ADDRESS_KEY)
 _line_number = attrgetter("line")
 
 COUNTED_KEYWORDS = ("MAX", "RESERVE", "LINGER")
-"""The keywords of the rules for which the server must count who holds which seats."""
+"""The rules that require the server to count seats per holder."""
 
 DEFAULT_ADDRESS = "127.0.0.1"
-"""The address of a client for which the server has noted none."""
+"""The address to assume for a client whose address was not recorded."""
 
 
 class MaxSeatLimit(NamedTuple):
-    """One limit from a MAX line: the holders that it names may together have ``seats`` seats.
+    """A quota from a MAX rule: the matching holders may use ``seats`` seats in total.
 
-    ``line`` is the line's number in the options file. A line for ALL_USERS or ALL_GROUPS makes a
-    separate limit for each user or group.
+    ``line`` is the rule's line number. A rule for ALL_USERS or ALL_GROUPS creates a separate quota
+    for each user or group.
     """
 
     line: int
@@ -50,7 +50,7 @@ class MaxSeatLimit(NamedTuple):
 
 
 class HolderQuotas(NamedTuple):
-    """The MAX limits and the RESERVE lines that apply to a holder, in the order of the file."""
+    """The MAX limits and RESERVE rules that apply to a holder, in file order."""
 
     limits: tuple[MaxSeatLimit, ...]
     reserve_lines: ReserveLines
@@ -59,7 +59,7 @@ class HolderQuotas(NamedTuple):
 def build_option_rules(
     options: OptionsFile, lines: Mapping[str, Sequence[PoolLine]]
 ) -> OptionRules:
-    """Return the rules of an options file for the pools with these license lines."""
+    """Index an options file's rules, resolving versions and packages against the license lines."""
     return OptionRules(
         options,
         {name: _versions_for_rules(pool) for name, pool in lines.items()},
@@ -70,11 +70,10 @@ def build_option_rules(
 
 
 def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
-    """Return the versions of a pool's license lines that a rule with ``VERSION=`` may name.
+    """Return the versions for which a rule with ``VERSION=`` takes effect on this pool.
 
-    A rule such as ``MAX 2 DRAW:VERSION=2.0 USER ann`` applies to the whole pool if its version is
-    in the result, and is ignored otherwise. The versions of rivals are left out. So a rule for a
-    rival's version cannot restrict the users of the winning order.
+    Such a rule applies to the whole pool. Non-preferred overlapping orders are omitted, so that a
+    rule for one of their versions cannot restrict the users of the preferred order.
     """
     return {line.version for line in pool if not line.overlap_rank} or {
         line.version for line in pool
@@ -82,17 +81,15 @@ def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
 
 
 class OptionRules:
-    """Looks up the rules of an options file that apply to a feature and a holder.
+    """Looks up the options file rules that apply to a feature and a holder.
 
     Args:
         options: The options file.
-        versions: For each feature, the versions of its license lines. A rule for one version, such
-            as ``DRAW:VERSION=8.0``, applies to all seats of the feature if the version is listed
-            here, and is otherwise ignored.
-        packages: For each feature, the packages that contain it and are not suites. A rule for such
-            a package applies to the feature too.
-        suites: For each feature, the suites that contain it. A RESERVE line for a suite also
-            reserves seats of the feature, since the suite's seat alone would be useless.
+        versions: The licensed versions of each feature. A rule such as ``DRAW:VERSION=8.0`` applies
+            to all of the feature's seats if its version is listed, and is ignored otherwise.
+        packages: The non-suite packages that contain each feature. Their rules apply to it too.
+        suites: The suites that contain each feature. A RESERVE rule for a suite also reserves seats
+            of the feature, because a suite seat alone would be useless.
     """
 
     def __init__(
@@ -102,11 +99,13 @@ class OptionRules:
         packages: Mapping[str, Collection[str]] | None = None,
         suites: Mapping[str, Collection[str]] | None = None,
     ) -> None:
-        self._versions = {name: set(map(version_key, each)) for name, each in versions.items()}
+        """Index the rules and set up caches, so that a checkout never scans the options file."""
+        self._versions = {name: set(map(version_key, values)) for name, values in versions.items()}
         self._packages = packages or {}
         self._suites = suites or {}
         self._by_keyword: dict[tuple[str | None, str], list[OptionRule]] = {}
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
+        # MAX rules for ALL_USERS or ALL_GROUPS, by feature. They need each client's groups.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
         for rule in filter(self._covers_version, options.enforced_rules):
             self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
@@ -117,7 +116,7 @@ class OptionRules:
                 self._by_target.setdefault(key, []).append(rule)
         groups = [(group.kind, group.name) for group in options.groups if self._default_max_rules]
         self._matcher = make_matcher(options, [*(key[2] for key in self._by_target), *groups])
-        # Whether any rule depends on who holds what.
+        # Whether any rule depends on current usage.
         self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
         self._cached_targets = lru_cache(maxsize=10_000)(self._find_targets)
         self._cached_quotas = lru_cache(maxsize=10_000)(self._find_quotas)
@@ -125,7 +124,7 @@ class OptionRules:
         self.count_reserved_for_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
 
     def check_access(self, feature: str, holder: Holder) -> ApiResponse | None:
-        """Return a refusal if EXCLUDE or INCLUDE bars this holder from a feature, or else None."""
+        """Return an error if EXCLUDE or INCLUDE rules deny this holder access to a feature."""
         return self._check_access_lists(
             feature, holder, ("EXCLUDE", "EXCLUDEALL"), ("INCLUDE", "INCLUDEALL")
         )
@@ -133,14 +132,14 @@ class OptionRules:
     def _check_access_lists(
         self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
     ) -> ApiResponse | None:
-        """Return a refusal if the rules with these keywords bar a holder; otherwise None.
+        """Check a holder against a feature's denylist and allowlist; return an error if denied.
 
-        A holder is barred if a rule with a keyword in ``exclude`` names it. It is also barred if
-        the feature has rules with a keyword in ``include``, and none of them names it.
+        ``exclude`` and ``include`` are the rule keywords that make up the two lists. The denylist
+        takes precedence, and an empty allowlist allows everyone.
         """
-        excluded = self._rules_for(feature, *exclude)
-        included = self._rules_for(feature, *include)
-        if not (excluded or included):
+        deny_rules = self._rules_for(feature, *exclude)
+        allow_rules = self._rules_for(feature, *include)
+        if not (deny_rules or allow_rules):
             return None
         targets = self._cached_targets(*map(holder.get, _CLIENT_FIELDS))
         if rule := min(
@@ -148,26 +147,23 @@ class OptionRules:
         ):
             detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
             return problem_response("excluded", detail, feature=feature)
-        if included and not any(self._matching_rules(feature, include, targets)):
-            lines = ", ".join(str(rule.line) for rule in included[:10])
-            detail = f"The options file includes only others (line {lines})."
+        if allow_rules and not any(self._matching_rules(feature, include, targets)):
+            lines = ", ".join(str(rule.line) for rule in allow_rules[:10])
+            detail = f"This client matches no INCLUDE rule in the options file (line {lines})."
             return problem_response("not-included", detail, feature=feature)
         return None
 
     def check_borrow_access(self, feature: str, holder: Holder) -> ApiResponse | None:
-        """Refuse a holder whom EXCLUDE_BORROW or INCLUDE_BORROW bars from borrowing."""
+        """Return an error if EXCLUDE_BORROW or INCLUDE_BORROW forbids this holder to borrow."""
         return self._check_access_lists(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:
-        """Return the longest loan that MAX_BORROW_HOURS allows, in seconds; infinite without it.
-
-        If the options file has several such lines for the feature, the last line counts.
-        """
+        """Return the feature's last MAX_BORROW_HOURS value in seconds, or infinity if unset."""
         rules = self._rules_for(feature, "MAX_BORROW_HOURS")
         return (rules[-1].count or 0) * HOUR_S if rules else inf
 
     def max_overdraft(self, feature: str) -> int | None:
-        """How many seats of OVERDRAFT may be used (MAX_OVERDRAFT); None for all."""
+        """Return the limit on overdraft seats (MAX_OVERDRAFT), or None if there is none."""
         rules = self._rules_for(feature, "MAX_OVERDRAFT")
         return min([rule.count or 0 for rule in rules], default=None)
 
@@ -177,17 +173,13 @@ class OptionRules:
         return max(rules, key=lambda rule: rule.count or 0, default=None)
 
     def reserve_rules(self, feature: str) -> Sequence[OptionRule]:
-        """The RESERVE lines of a feature."""
+        """Return the RESERVE rules that apply to a feature."""
         return self._rules_for(feature, "RESERVE")
 
     def _sum_reserved(self, feature: str) -> int:
-        """Add up the seats of the RESERVE lines for a feature.
-
-        Two kinds of line are left out: lines with ``VERSION=``, and lines that name a suite of
-        which the feature is a component.
-        """
+        """Count a feature's reserved seats, excluding rules for a specific version or a suite."""
         suites = self._suites.get(feature, ())
-        rules = [each for each in self.reserve_rules(feature) if each.feature not in suites]
+        rules = [rule for rule in self.reserve_rules(feature) if rule.feature not in suites]
         return sum(rule.count or 0 for rule in rules if rule.qualifier is None)
 
     def has_max_or_reserve(self, feature: str) -> bool:
@@ -199,27 +191,20 @@ class OptionRules:
         return bool(self._rules_for(feature, *COUNTED_KEYWORDS))
 
     def get_quotas(self, feature: str, holder: Holder) -> HolderQuotas:
-        """Return the MAX limits and the RESERVE lines of a feature that apply to this holder.
-
-        A MAX line that names a user exempts that user from later MAX lines for ALL_USERS. The same
-        holds for a group and ALL_GROUPS. For example, with ``MAX 5 DRAW USER ann`` above ``MAX 2
-        DRAW USER ALL_USERS``, ann may have 5 seats. With the two lines swapped, both limits apply,
-        and she may have 2.
-        """
+        """Return the MAX limits and RESERVE rules that apply to this holder for a feature."""
         return self._cached_quotas(feature, *map(holder.get, _CLIENT_FIELDS))
 
-    def _find_targets(self, *values: object) -> Collection[RuleTarget]:
-        """Return the pairs of type and name in the options file that match a client.
-
-        Examples are ``("USER", "ann")`` and ``("GROUP", "staff")``. ``values`` are the client's
-        user, host, display and address.
-        """
+    def _find_targets(self, *client_fields: object) -> Collection[RuleTarget]:
+        """Return the rule targets, such as ``("GROUP", "staff")``, that match a client."""
         return tuple(
-            self._matcher.find(_normalize_client(dict(zip(_CLIENT_FIELDS, values, strict=True))))
+            self._matcher.find(
+                _normalize_client(dict(zip(_CLIENT_FIELDS, client_fields, strict=True)))
+            )
         )
 
-    def _find_quotas(self, feature: str, *values: object) -> HolderQuotas:
-        targets = self._cached_targets(*values)
+    def _find_quotas(self, feature: str, *client_fields: object) -> HolderQuotas:
+        """Compute `get_quotas` from a client's user, host, display and address, uncached."""
+        targets = self._cached_targets(*client_fields)
         for_each = [
             r
             for name in self._scopes(feature, "MAX")
@@ -234,34 +219,32 @@ class OptionRules:
             kind = rule.type or ""
             names = [rule.name or ""]
             if not rule.limits_each:
-                limited.add((kind, str(values[0]) if kind == "USER" else names[0]))
+                limited.add((kind, str(client_fields[0]) if kind == "USER" else names[0]))
             else:
                 groups = sorted(name for other, name in targets if other == "GROUP")
-                own = groups if kind == "GROUP" else [str(values[0])]
+                own = groups if kind == "GROUP" else [str(client_fields[0])]
                 names = [name for name in own if (kind, name) not in limited]
             limits += [MaxSeatLimit(rule.line, kind, name, rule.count or 0) for name in names]
         reserves = sorted(map(_line_number, self._matching_rules(feature, ["RESERVE"], targets)))
         return HolderQuotas(tuple(limits), tuple(reserves))
 
     def linger_s(self, feature: str) -> float:
-        """How long a returned seat stays taken (LINGER), in seconds."""
+        """Return how many seconds a seat stays reserved for its holder after check-in (LINGER)."""
         rules = self._rules_for(feature, "LINGER")
         return float(rules[0].linger_s or 0) if rules else 0.0
 
     def idle_timeout_s(self, feature: str) -> float:
-        """After how many idle seconds a client returns its seat; 0 for never.
+        """Return how many seconds a client may be idle before it checks in, or 0 for no limit.
 
-        The last TIMEOUT of the feature counts, or else the last TIMEOUTALL.
+        The feature's last TIMEOUT rule applies, falling back to the last TIMEOUTALL.
         """
         rules = self._rules_for(feature, "TIMEOUT") or self._rules_for(feature, "TIMEOUTALL")
         return float(rules[-1].count or 0) if rules else 0.0
 
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:
-        """Return the names under which a rule with this ``keyword`` can apply to ``feature``.
+        """Return the feature and package names whose ``keyword`` rules apply to ``feature``.
 
-        A rule applies if it names the feature itself, or a package that contains the feature. If
-        that package is a suite, only its RESERVE rules apply. The set also contains None, for rules
-        such as EXCLUDEALL that name no feature.
+        Suites only pass on their RESERVE rules. None represents global rules such as EXCLUDEALL.
         """
         suites = self._suites.get(feature, ()) if keyword == "RESERVE" else ()
         return {feature, None, *self._packages.get(feature, ()), *suites}
@@ -275,14 +258,11 @@ class OptionRules:
     def _matching_rules(
         self, feature: str, keywords: Sequence[str], targets: Collection[RuleTarget]
     ) -> Iterator[OptionRule]:
-        """Yield the feature's rules with one of these keywords that name one of ``targets``.
-
-        A target is a type and a name, such as ``("USER", "ann")``.
-        """
+        """Yield the feature's rules with these keywords for targets like ``("USER", "ann")``."""
         for keyword in keywords:
-            for name in self._scopes(feature, keyword):
+            for scope in self._scopes(feature, keyword):
                 for target in targets:
-                    yield from self._by_target.get((name, keyword, target), ())
+                    yield from self._by_target.get((scope, keyword, target), ())
 
     def _covers_version(self, rule: OptionRule) -> bool:
         if rule.qualifier is None:
@@ -292,21 +272,21 @@ class OptionRules:
 
 
 def _normalize_client(holder: Holder) -> dict[str, str]:
-    """Return a holder's user, host, display and address as strings, to compare with rules."""
+    """Return a holder's user, host, display and address as strings for rule matching."""
     user, host, display, address = (str(holder.get(name) or "") for name in _CLIENT_FIELDS)
     address = normalize_ip_address(address) or DEFAULT_ADDRESS
-    # The client chooses its host name, so one that looks like an address proves nothing.
+    # Clients report their own host name, so it must not be able to spoof an address.
     if holder.get(ADDRESS_KEY) and is_like_address(host):
         host = ""
     return {"user": user, "host": host, "display": display, "address": address}
 
 
 def describe_requester(request: Checkout) -> str:
-    """Return a sentence for a denial: the user, host, address and version that the server saw."""
+    """Describe a request's client and version, to help diagnose a denial."""
     user, host, display = (str(request.holder.get(name) or "") for name in _CLIENT_FIELDS[:3])
-    shown = f", display {display!r}" if display else ""
+    display_text = f", display {display!r}" if display else ""
     address = normalize_ip_address(request.address) or DEFAULT_ADDRESS
     return (
-        f"The server saw user {user!r}, host {host!r}{shown}, address {address},"
+        f"The server saw user {user!r}, host {host!r}{display_text}, address {address},"
         f" version {request.version}."
     )

@@ -1,4 +1,4 @@
-"""Keep track of when each lease and each place in a queue ends, without scanning them all."""
+"""Track when leases and queue entries expire, without scanning them all."""
 
 from __future__ import annotations
 
@@ -8,21 +8,18 @@ from heapq import heapify, heappop, heappush, heapreplace
 from palserver.model.timing import NEVER
 
 MAX_EXPIRY_CHECKS = 1_000
-"""The most leases whose expiry the master checks in one go.
-
-Clients' requests wait meanwhile, and this keeps their wait to about a millisecond.
-"""
+"""The maximum number of leases to check per batch, which then blocks requests for about 1 ms."""
 
 
 class LeaseExpirySchedule:
-    """The time at which each lease expires, in seconds on the master's clock, by checkout id.
+    """The expiry time of each lease on the master's monotonic clock, by checkout ID.
 
-    A dictionary has the true times, and a heap finds the earliest. Nearly all leases are renewed
-    long before they expire, so a renewal changes only the dictionary. The lease's outdated entry in
-    the heap is corrected when it comes to the top.
+    A dictionary holds the authoritative times, and a heap finds the earliest. Almost all leases are
+    renewed long before they expire, so a renewal only updates the dictionary. The stale heap entry
+    is corrected when it reaches the top.
 
     Attributes:
-        next_check_at: When to call `take_ended` again: no lease ends earlier.
+        next_check_at: When to call `pop_expired` next. No lease expires earlier.
     """
 
     def __init__(self) -> None:
@@ -33,43 +30,47 @@ class LeaseExpirySchedule:
     def __contains__(self, checkout_id: str) -> bool:
         return checkout_id in self._expiry_by_id
 
-    def set_expiry(self, checkout_id: str, end: float) -> None:
-        """Set the end of a lease."""
-        known = self._expiry_by_id.get(checkout_id)
-        self._expiry_by_id[checkout_id] = end
-        if known is None or end < known:
-            heappush(self._heap, (end, checkout_id))
-            # The entries of returned leases remain until their time has come.
+    def set_expiry(self, checkout_id: str, expiry: float) -> None:
+        """Set a lease's expiry time.
+
+        To keep renewals cheap, postponing it leaves the heap entry for `pop_expired` to correct.
+        """
+        previous = self._expiry_by_id.get(checkout_id)
+        self._expiry_by_id[checkout_id] = expiry
+        if previous is None or expiry < previous:
+            heappush(self._heap, (expiry, checkout_id))
+            # Released leases leave stale entries behind. Rebuild the heap when they dominate.
             if len(self._heap) > 2 * len(self._expiry_by_id) + MAX_EXPIRY_CHECKS:
-                self._heap = [(end, checkout_id) for checkout_id, end in self._expiry_by_id.items()]
+                self._heap = [
+                    (expiry, checkout_id) for checkout_id, expiry in self._expiry_by_id.items()
+                ]
                 heapify(self._heap)
             self.next_check_at = self._heap[0][0]
 
     def get_expiry(self, checkout_id: str, *, default: float) -> float:
-        """Return when a lease ends; ``default`` if it is not known."""
+        """Return a lease's expiry time, or ``default`` if it is not scheduled."""
         return self._expiry_by_id.get(checkout_id, default)
 
     def discard(self, checkout_id: str) -> None:
-        """Forget a lease that was returned, if it is known."""
+        """Remove a lease from the schedule, if present."""
         self._expiry_by_id.pop(checkout_id, None)
 
     def pop_expired(self, now: float) -> Iterator[str]:
-        """Yield and forget the ids of the leases that have expired by ``now``, the earliest first.
+        """Remove and yield the IDs of the leases that have expired by ``now``, earliest first.
 
-        One call looks at no more than `MAX_EXPIRY_CHECKS` leases, and the caller may stop iterating
-        earlier. If expired leases are left over, the attribute `next_check_at` stays in the past.
-        That tells the caller to call this method again.
+        Each call does a bounded amount of work, and the caller may stop early. If expired leases
+        remain, `next_check_at` stays in the past, which tells the caller to call again.
         """
         for _ in range(MAX_EXPIRY_CHECKS):
             if not self._heap:
                 break
-            noted_end, checkout_id = self._heap[0]
-            end = self._expiry_by_id.get(checkout_id)
-            if end is None:
+            heap_expiry, checkout_id = self._heap[0]
+            expiry = self._expiry_by_id.get(checkout_id)
+            if expiry is None:  # Already released.
                 heappop(self._heap)
-            elif end != noted_end:
-                heapreplace(self._heap, (end, checkout_id))
-            elif end <= now:
+            elif expiry != heap_expiry:  # Renewed since it was pushed.
+                heapreplace(self._heap, (expiry, checkout_id))
+            elif expiry <= now:
                 heappop(self._heap)
                 del self._expiry_by_id[checkout_id]
                 yield checkout_id

@@ -1,13 +1,11 @@
-"""The queues of checkouts that wait for a seat of a feature: first come, first served.
+"""First-come, first-served queues of the checkouts that are waiting for a feature's seats.
 
-A waiting client repeats its checkout request every few seconds, which is called *polling*. It keeps
-its *place* in the queue until it cancels the checkout or stops polling. When a seat becomes free,
-the server does not tell the client. It keeps the seat from later checkouts, and grants it when the
-client next polls.
+A waiting client polls by repeating its checkout every few seconds, and stays queued until it
+cancels or stops polling. The server does not notify it when a seat becomes free, but withholds the
+seat from later checkouts and grants it at the next poll.
 
-Each place is stored as a record of the seat table before the client hears of it, so the queues
-survive a failover. These records use a made-up feature name, such as ``line of DRAW``, so that they
-count as no seat. Each has a serial number, ``seq``, from which the next master restores the order.
+Each entry is stored in the seat table before it is acknowledged, so queues survive a failover. The
+next master restores their order from the records' sequence numbers.
 """
 
 from __future__ import annotations
@@ -21,51 +19,43 @@ from palserver.model.requests import Checkout
 from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord
 
 MAX_QUEUE_LENGTH = 10_000
-"""The most places in one queue. Each costs memory, and no client would wait behind so many."""
+"""Bounds the memory used per queue. No client would wait behind this many others."""
 
 QUEUED_PREFIX = "waits:"
-"""Prefix of a queued checkout's id in the seat table. No client can use such an id."""
+"""The ID prefix of a queued checkout in the seat table. Clients cannot use such IDs."""
 
 QUEUE_POOL_PREFIX = "line of "
-"""The prefix that marks a record of the seat table as a place in a queue, and not a seat.
+"""The pool name prefix of queue records, as in ``line of DRAW``, so they do not count as seats.
 
-It stands before the feature's name, as in ``line of DRAW``. No real feature has a blank in its
-name.
+Real feature names cannot contain spaces. This text is stored, so it must not change.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueEntry:
-    """A checkout that waits in a queue.
-
-    ``index`` is the number of the record that stores its place in the seat table. It is not the
-    checkout's position in the queue.
-    """
+    """A queued checkout. ``index`` is its record's index in the seat table, not its position."""
 
     request: Checkout
     index: int
 
 
 class CheckoutWaitQueue:
-    """The queues of all features, in the master's memory.
-
-    Each place in a queue is also stored as a record of the seat table. When a server becomes
-    master, it passes the table's records as ``held``, and the queues are rebuilt from them.
+    """The in-memory queues of all features, rebuilt from the seat table's ``held`` records.
 
     Attributes:
-        by_feature: For each feature that has a queue, its entries by checkout id, in order.
+        by_feature: The entries of each non-empty queue, by checkout ID, in arrival order.
     """
 
     def __init__(self, held: Iterable[SeatRecord]) -> None:
         self.by_feature: dict[str, dict[str, QueueEntry]] = {}
-        # The first condition is a fast filter: a new master scans 100,000 records here.
-        places = [seat for seat in held if " " in seat.feature and is_queue_record(seat)]
-        for seat in sorted(places, key=lambda seat: seat.seq):
+        # Testing for a space is a fast prefilter, since a new master may scan 100,000 records here.
+        records = [seat for seat in held if " " in seat.feature and is_queue_record(seat)]
+        for seat in sorted(records, key=lambda seat: seat.seq):
             entry = QueueEntry(request=_restore_request(seat), index=seat.index)
             self.by_feature.setdefault(entry.request.feature, {})[entry.request.id] = entry
 
     def find(self, checkout_id: str) -> Checkout | None:
-        """The request that is queued under this id."""
+        """Return the queued request with this ID, if any."""
         for queue in self.by_feature.values():
             if checkout_id in queue:
                 return queue[checkout_id].request
@@ -82,11 +72,11 @@ class CheckoutWaitQueue:
         return entry
 
     def position(self, request: Checkout) -> int:
-        """The position of a queued request, from 1."""
+        """Return the 1-based position of a queued request."""
         return list(self.by_feature[request.feature]).index(request.id) + 1
 
     def remove(self, checkout_id: str) -> Checkout | None:
-        """Remove the request that is queued under this id, and return it."""
+        """Remove and return the queued request with this ID, if any."""
         request = self.find(checkout_id)
         if request is not None:
             queue = self.by_feature[request.feature]
@@ -101,30 +91,29 @@ class CheckoutWaitQueue:
         return [entry.request for entry in islice(entries, limit)]
 
     def length(self, feature: str) -> int:
-        """How many requests are queued for this feature."""
+        """Return the number of checkouts queued for a feature."""
         return len(self.by_feature.get(feature, {}))
 
 
 def is_queue_record(seat: SeatRecord) -> bool:
-    """Whether a held record of the seat table stands for a place in a queue, and not for a seat."""
+    """Whether a seat table record is a queue entry rather than a seat."""
     return seat.feature.startswith(QUEUE_POOL_PREFIX)
 
 
 def build_queue_record(
     entry: QueueEntry, version: RecordVersion, *, seq: int, ttl_s: float, joined_at: float
 ) -> SeatRecord:
-    """Return the record of the seat table that stores a checkout's place in a queue.
+    """Encode a queue entry as a seat table record, so that it survives a failover.
 
-    The place expires when the client has not repeated its request for ``ttl_s`` seconds. ``seq`` is
-    a serial number, by which a new master restores the order of the queue. ``joined_at`` is when
-    the checkout began to wait, in seconds since 1970.
+    The entry expires if the client does not poll for ``ttl_s`` seconds. A new master restores the
+    queue order from the sequence number ``seq``. ``joined_at`` is a Unix time.
     """
     request = entry.request
     address = {"address": request.address} if request.address else {}
     grant = SeatGrant(
         id=QUEUED_PREFIX + request.id,
         version=request.version,
-        # A place is one record, however many seats are requested.
+        # An entry is a single record, regardless of how many seats are requested.
         count=1,
         holder_json=to_json({"count": request.count, "holder": request.holder, **address}),
         ttl_s=ttl_s,
@@ -140,19 +129,19 @@ def build_queue_record(
     )
 
 
-def _restore_request(seat: SeatRecord) -> Checkout:
-    """Rebuild the request of a queued checkout from the stored record of its place."""
-    grant = seat.grant
+def _restore_request(record: SeatRecord) -> Checkout:
+    """Rebuild a queued checkout's request from the record written by `build_queue_record`."""
+    grant = record.grant
     if grant is None:
-        raise ValueError(f"place {seat.index} of {seat.feature!r} is free")
-    queued = grant.holder
+        raise ValueError(f"queue record {record.index} of {record.feature!r} is empty")
+    stored = grant.holder
     return Checkout(
         id=grant.id.removeprefix(QUEUED_PREFIX),
-        feature=seat.feature.removeprefix(QUEUE_POOL_PREFIX),
+        feature=record.feature.removeprefix(QUEUE_POOL_PREFIX),
         version=grant.version,
-        count=queued["count"],
-        holder=queued["holder"],
-        address=queued.get("address", ""),
+        count=stored["count"],
+        holder=stored["holder"],
+        address=stored.get("address", ""),
         queue=True,
         nonce=grant.nonce,
     )

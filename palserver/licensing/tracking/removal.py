@@ -1,10 +1,7 @@
-"""End checkouts that their clients have not returned.
+"""Revoke checkouts at the administrator's request, or after their license has expired.
 
-That happens when the administrator removes them, and some time after their license has ended.
-
-A client that has lost its lease asks for the seats again under the same id, which would undo a
-removal. So a removed id gets a *tombstone*, a record in a separate pool, and is refused for as long
-as that record lasts.
+A client that loses its lease tries to reclaim it under the same ID, which would undo a removal. A
+removed ID therefore gets a tombstone in a separate pool, and is rejected until that expires.
 """
 
 from __future__ import annotations
@@ -18,26 +15,23 @@ from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord, SeatTabl
 from palserver.model.timing import HOUR_S, NEVER
 
 REMOVED_PREFIX = "removed:"
-"""The prefix of a checkout id in the record which says that the administrator has removed it.
-
-No client can use an id with this prefix.
-"""
+"""The ID prefix of a removed checkout's tombstone. Clients cannot use such IDs."""
 
 REMOVED_POOL = "removed ids"
 
 TOMBSTONE_TTL_S = 7 * 24 * HOUR_S
-"""How long the server refuses the id of a checkout that the administrator has removed.
+"""How long a removed checkout's ID is rejected.
 
-It is long because the client's computer may be asleep, and would claim the seat again on waking.
+This is long because a sleeping computer would try to reclaim the seat when it wakes up.
 """
 
 
 def iter_user_grants(
     table: SeatTable, feature: str, user: str, host: str | None
 ) -> Iterator[SeatGrant]:
-    """Yield a user's checkouts of a feature on ``host``, or on any host if that is None.
+    """Yield a user's checkouts of a feature on ``host``, or on any host if it is None.
 
-    Scans the whole seat table.
+    This scans the whole seat table, and includes checkouts that only share another's seats.
     """
     pools = feature, MEMBER_POOL_PREFIX + feature
     for seat in table.held_checkouts():
@@ -50,11 +44,10 @@ def iter_user_grants(
 def build_tombstones(
     table: SeatTable, ids: Iterable[str], version: RecordVersion, wall_s: float
 ) -> Iterator[SeatRecord]:
-    """Yield records that mark these checkout ids as removed, so that they are refused for a week.
+    """Yield tombstones that stop clients from reclaiming these removed checkouts for a week.
 
-    Each record is written like a loan of one week, because a loan ends on a fixed date. If it were
-    written like a lease with a ttl of one week, the week would begin anew at each restart of the
-    server.
+    They are stored like borrowed seats, which expire at a fixed time. A regular TTL would start
+    over whenever the server restarts.
     """
     for checkout_id, index in zip(ids, table.free_indexes(REMOVED_POOL), strict=False):
         grant = SeatGrant(
@@ -74,15 +67,12 @@ def build_tombstones(
 def iter_unlicensed_leases(
     table: SeatTable, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
 ) -> Iterator[str]:
-    """Yield the ``ids`` of the leases that must end because their license line has ended.
+    """Yield the lease ``ids`` to revoke because their license expired at least ``grace_s`` ago.
 
-    A lease must end ``grace_s`` seconds after its line. It may stay, though, if the feature's other
-    lines cover its version and have enough seats for all holders. Loans are never yielded.
-
-    For example, 4 leases hold seats of a line that has ended, and another line has 3 seats. One
-    lease is yielded, and the other three stay.
+    Borrowed seats are exempt, as are leases that fit on the feature's remaining license lines. For
+    example, if 4 leases use an expired line and another line has 3 seats, only one is revoked.
     """
-    since_s = wall_s - grace_s
+    cutoff = wall_s - grace_s
     freed: dict[str, int] = {}
     for checkout_id in dict.fromkeys(ids):
         seat = table.first_seat(checkout_id)
@@ -91,12 +81,12 @@ def iter_unlicensed_leases(
         grant = require_grant(seat)
         feature = get_feature(seat)
         lines = config.lines.get(feature, ())
-        last_s = max([line.until_s for line in lines], default=NEVER)
-        if min(grant.license_expires_at, last_s) > since_s:
+        latest_expiry = max([line.until_s for line in lines], default=NEVER)
+        if min(grant.license_expires_at, latest_expiry) > cutoff:
             continue
-        left = [line for line in lines if line.from_s <= wall_s and line.until_s > since_s]
-        seats = count_seats(all_spans(left))
-        has_room = table.seats_in_use(feature) - freed.setdefault(feature, 0) <= seats
-        if not (has_room and any(covers_version(line, grant.version) for line in left)):
+        valid_lines = [line for line in lines if line.from_s <= wall_s and line.until_s > cutoff]
+        capacity = count_seats(all_spans(valid_lines))
+        has_room = table.seats_in_use(feature) - freed.setdefault(feature, 0) <= capacity
+        if not (has_room and any(covers_version(line, grant.version) for line in valid_lines)):
             freed[feature] += 0 if is_group_member(seat) else grant.count
             yield checkout_id

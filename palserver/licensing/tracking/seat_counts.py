@@ -14,24 +14,25 @@ from palserver.licensing.tracking.lingering import LingeringSeatIndex, is_linger
 from palserver.model.seats import Record, SeatRecord, SeatTable
 
 COUNT_BATCH_SIZE = 200
-"""The seats that `HeldSeatCounts.count_some` counts in one call. Each takes up to 0.1 ms."""
+"""The number of seats to count per batch. Each takes up to 0.1 ms."""
 
 
 class HeldSeatCounts:
-    """Counts the held seats of ``table`` for each MAX, RESERVE and LINGER rule of an options file.
-
-    A large table is counted in steps, so that the server goes on answering. Call `count_some` until
-    `is_complete` is true.
-    """
+    """Counts the held seats for each MAX, RESERVE and LINGER rule in the options file."""
 
     def __init__(self, rules: OptionRules, table: SeatTable) -> None:
+        """Start counting the table's held seats per MAX, RESERVE and LINGER rule.
+
+        Counting is batched to keep the server responsive. Call `count_next_batch` until
+        `is_complete` is true.
+        """
         self.rules = rules
         self._table = table
-        self._limited = Counter[tuple[str, MaxSeatLimit]]()
+        self._limited = Counter[tuple[str, MaxSeatLimit]]()  # Held seats per feature and quota.
         self._reservations: dict[str, ReservationCounter] = {}
         self._lingering = LingeringSeatIndex()
-        # By the identity of the record. If a seat changes before it is counted, `update` finds its
-        # old record here, and does not subtract what was never added.
+        # If a seat changes before it is counted, `update` finds its old record here and knows not
+        # to subtract it.
         self._uncounted = {
             id(record): record
             for record in table.records()
@@ -41,28 +42,28 @@ class HeldSeatCounts:
 
     @property
     def is_complete(self) -> bool:
-        """Whether `count_some` has counted all seats that were held when counting began."""
+        """Whether the initial scan of the seat table has finished."""
         return not self._uncounted
 
     def count_next_batch(self) -> None:
-        """Count up to `COUNT_BATCH_SIZE` held seats of the seat table that are not counted yet."""
+        """Continue the initial scan with up to `COUNT_BATCH_SIZE` seats."""
         for _ in range(min(COUNT_BATCH_SIZE, len(self._uncounted))):
             self._adjust_counts(self._uncounted.popitem()[1], 1)
 
     def update(self, records: Iterable[Record]) -> None:
-        """Update the counts of held seats for new records, before the seat table gets them."""
+        """Update the counts for new records. Call this before applying them to the table."""
         for record in records:
             if isinstance(record, SeatRecord):
-                known = self._table.get_seat(record.feature, record.index)
-                if known is not None and self._uncounted.pop(id(known), None) is None:
-                    self._adjust_counts(known, -1)
+                previous = self._table.get_seat(record.feature, record.index)
+                if previous is not None and self._uncounted.pop(id(previous), None) is None:
+                    self._adjust_counts(previous, -1)
                 self._adjust_counts(record, 1)
 
     def count_toward_limit(self, feature: str, limit: MaxSeatLimit, *, requester: Holder) -> int:
-        """Count the held seats to which a MAX limit applies.
+        """Count the held seats that are charged to a MAX quota.
 
-        ``besides`` is the holder who asks for seats now. Seats that linger for this holder are not
-        counted, because the holder's new checkout would reuse them.
+        Seats that linger (stay reserved after check-in) for ``requester`` are excluded, because its
+        new checkout would reuse them.
         """
         seats = [
             self._table.get_seat(feature, index)
@@ -76,20 +77,20 @@ class HeldSeatCounts:
         return self._limited[feature, limit] - sum(limit in kind.limits for kind in kinds)
 
     def reservations(self, feature: str) -> ReservationCounter:
-        """Return the counts of used and unused seats for the RESERVE lines of a feature."""
+        """Return the counter for a feature's RESERVE rules, creating it on first use."""
         if feature not in self._reservations:
             sizes = {rule.line: rule.count or 0 for rule in self.rules.reserve_rules(feature)}
             self._reservations[feature] = ReservationCounter(sizes)
         return self._reservations[feature]
 
     def lingering_seats(self, feature: str, holder: Holder) -> Collection[int]:
-        """Return the numbers of the seats that this user returned on this host, and that linger."""
+        """Return the indexes of the seats that linger for this holder's user and host."""
         return self._lingering.get(feature, holder) if self.rules.linger_s(feature) else ()
 
-    def _adjust_counts(self, seat: SeatRecord, change: int) -> None:
-        """Add a held seat to the counts for MAX, RESERVE and LINGER, or take it out of them.
+    def _adjust_counts(self, seat: SeatRecord, delta: int) -> None:
+        """Add (``delta=1``) or remove (``-1``) a held seat in the MAX, RESERVE and LINGER counts.
 
-        ``change`` is 1 to add the seat, and -1 to take it out.
+        These running counts let a checkout enforce the rules without scanning the seat table.
         """
         grant = seat.grant
         feature = seat.feature
@@ -97,10 +98,10 @@ class HeldSeatCounts:
             return
         client = grant.holder_with_metadata
         if self.rules.has_max_or_reserve(feature):
-            kind = self.rules.get_quotas(feature, client)
-            self.reservations(feature).add(kind.reserve_lines, change)
-            for limit in kind.limits:
-                self._limited[feature, limit] += change
+            quotas = self.rules.get_quotas(feature, client)
+            self.reservations(feature).add(quotas.reserve_lines, delta)
+            for limit in quotas.limits:
+                self._limited[feature, limit] += delta
                 if not self._limited[feature, limit]:
                     del self._limited[feature, limit]
         if is_lingering(grant):

@@ -1,20 +1,18 @@
-"""DUP_GROUP: the checkouts of a group together take as many seats as the largest of them.
+"""Seat sharing (DUP_GROUP): a group of checkouts uses only as many seats as the largest one.
 
-A *group* is the checkouts that agree in user, host or display, as the license line demands. Its
-largest checkout, the *owner*, holds the seats. Each other checkout is a *sharer*, and has one
-record in the seat table that counts as no seat. For example, checkouts of 3, 1 and 1 seats by one
-user take 3 seats: one owner and two sharers.
+A *group* consists of checkouts with the same user, host or display, as the license line specifies.
+The largest is the *owner* and holds the seats. The others are *members*, each with one record that
+does not count as a seat. For example, one user's checkouts of 3, 1 and 1 seats use 3 in total.
 
-The records of the owner and the sharers carry the name of their group, so the next master finds the
-groups in the seat table. When the owner ends, its seats pass directly to the largest sharer. So the
-seats are never free while a sharer uses them.
+All of these records contain the group's name, so a new master can rebuild the groups. When the
+owner is released, its seats go directly to the largest member, so they are never free while in use.
 
-A sharer may run a higher version than the owner. The seat table counts a shared seat for its
-owner's version, and `SharingGroupIndex.uses` counts it for the highest version that runs on it.
+A member may run a higher version than the owner. The seat table counts a shared seat under the
+owner's version, and `SharingGroupIndex.pool_usage_by_version` corrects that to the highest in use.
 
-When a user borrows a shared seat, the loan becomes the owner, and the user's other programs go on
-sharing the seat. No further checkout may join that group during the loan. Servers of older releases
-do not know this rule, so the group gets a name that they do not look for (`borrowed_group_name`).
+When a shared seat is borrowed, the borrow becomes the owner, and the user's other applications
+continue to share it. No new checkout may join during the borrow period. Older releases do not know
+this rule, so the group gets a name that they never look up (`borrowed_group_name`).
 """
 
 from __future__ import annotations
@@ -40,75 +38,66 @@ from palserver.model.seats import (
 )
 
 MEMBER_POOL_PREFIX = "guests of "
-"""The prefix that marks a record of the seat table as a sharer, which takes no seat itself.
+"""The pool name prefix of member records, as in ``guests of DRAW``, so they do not count as seats.
 
-It stands before the feature's name, as in ``guests of DRAW``. No real feature has a blank in its
-name. The text is stored, so it must not change.
+Real feature names cannot contain spaces. This text is stored, so it must not change.
 """
 
 SUITE_PREFIX = "suite:"
-"""Prefix of a checkout id in the records of a suite's seats.
-
-The checkout ``a`` of a component holds the component's seats as ``a``, and the suite's seats as
-``suite:a``.
-"""
+"""The ID prefix under which the checkout of a component holds the seats of its suite."""
 
 MAX_REGROUPED_MEMBERS = 100
-"""The most sharers that one decision gives a new group name or end date.
+"""The maximum number of members whose group name or expiry date one decision may change.
 
-Each of them needs a new record, and all records of a decision must fit into one write.
+Each needs a new record, and all of a decision's records must fit in one write.
 """
 
 
 def group_name(feature: str, line: PoolLine, holder: Mapping[str, object]) -> str:
-    """Return the name of the group in which this holder shares seats of a license line.
+    """Return the name of a holder's seat-sharing group, or "" if the line forbids sharing.
 
-    The name is a hash of the feature, the line's version and suite, and the holder's fields that
-    DUP_GROUP compares, such as the user. It is empty if the line has no DUP_GROUP.
-
-    For a group with seats of several lines, pass the line with the lowest version.
+    The name is a hash that is equal for all checkouts that may share a seat, such as those of one
+    user. If the group has seats on several license lines, pass the one with the lowest version.
     """
     if line.shared_by is None:
         return ""
-    # Servers of older releases let any checkout up to this version join the group. If a group with
-    # a seat for 1.0 were named after a line for 2.0, users could run 2.0 on that seat.
+    # Older servers let any checkout up to the hashed version join the group. Naming it after a 2.0
+    # line would therefore let users run 2.0 on the group's 1.0 seats.
     key = ascii((feature, line.version, line.suite, _sharing_key(line.shared_by, holder)))
     return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
 
 
 def group_name_after_relocation(
-    feature: str, grant: SeatGrant, to: PoolLine, pool: Iterable[PoolLine]
+    feature: str, grant: SeatGrant, target: PoolLine, pool: Iterable[PoolLine]
 ) -> str:
-    """Return the name of a lease's group after the lease ``grant`` has moved to the line ``to``.
+    """Return the name of a lease's seat-sharing group after it moves to license line ``target``.
 
-    Each group's name was computed from one of the feature's license lines, which are in ``pool``.
-    The name stays if that line has the same DUP_GROUP as ``to``, and a version no higher than
-    ``to`` has. Otherwise a new name is computed from ``to``.
-
-    The result is empty if the lease is in no group, or if ``to`` has no DUP_GROUP.
+    The name is derived from one of the lines in ``pool``, and determines who can join. It is kept
+    if ``target`` supports everyone whom that line admits. Return "" if the seat will not be shared.
     """
-    lower = (e for e in pool if e.shared_by == to.shared_by and covers_version(to, e.version))
+    lower = (
+        e for e in pool if e.shared_by == target.shared_by and covers_version(target, e.version)
+    )
     if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
         return grant.group
-    return group_name(feature, to, grant.holder)
+    return group_name(feature, target, grant.holder)
 
 
-def borrowed_group_name(loan_id: str) -> str:
-    """Return a name for the group of checkouts that go on sharing a seat after it is borrowed.
+def borrowed_group_name(borrow_id: str) -> str:
+    """Name the group that continues to share a seat after it is borrowed.
 
-    New checkouts must not join this group. They look for a name that is computed from their user,
-    host or display, so this name is computed from the loan's id instead.
+    New checkouts must not join it, so the name is derived from the ID rather than the holder.
     """
-    return sha256(loan_id.encode()).hexdigest()[:GROUP_DIGITS]
+    return sha256(borrow_id.encode()).hexdigest()[:GROUP_DIGITS]
 
 
 def _sharing_key(
     shared_by: Sequence[str], holder: Mapping[str, object]
 ) -> list[tuple[str, object]]:
-    """Return the holder's values for the fields in ``shared_by``, such as ``[("user", "ann")]``.
+    """Return the holder's values that must match to share a seat, such as ``[("user", "ann")]``.
 
-    Checkouts share seats if these values are equal. Many computers have a display named ``:0``. So
-    if the display is compared and the host is not, ``:0`` on the host pc1 becomes ``pc1:0``.
+    Display names such as ``:0`` are not unique across computers. Unless the host is also compared,
+    they are qualified with it, as in ``pc1:0``.
     """
     if "display" in shared_by and "host" not in shared_by:
         display = qualify_display(str(holder.get("display", "")), str(holder.get("host", "")))
@@ -123,23 +112,17 @@ def get_suite(table: SeatTable, grant: SeatGrant) -> str:
 
 
 def get_feature(seat: SeatRecord) -> str:
-    """Return the feature that the checkout of this record uses.
-
-    For a sharer, ``seat.feature`` begins with `MEMBER_POOL_PREFIX`, which is removed here.
-    """
+    """Return a record's feature name, without the pool prefix of member records."""
     return seat.feature.removeprefix(MEMBER_POOL_PREFIX)
 
 
 def is_group_member(seat: SeatRecord) -> bool:
-    """Whether this record is of a checkout that holds no seats, but shares those of its group."""
+    """Whether the record's checkout shares its group's seats instead of holding any itself."""
     return seat.feature.startswith(MEMBER_POOL_PREFIX)
 
 
 class _GroupsByHolderIndex:
-    """An index that finds the groups of one pool by the user, host or display of their owners.
-
-    ``shared_by`` says which of these three fields the license's DUP_GROUP compares.
-    """
+    """Finds a pool's groups by their owner's ``shared_by`` fields (user, host or display)."""
 
     def __init__(self, shared_by: tuple[str, ...]) -> None:
         self.shared_by = shared_by
@@ -159,16 +142,18 @@ class _GroupsByHolderIndex:
 
 
 class SharingGroupIndex:
-    """An index of the seat table for shared seats: the owner and the sharers of each group."""
+    """An index of the owner and members of each seat-sharing group in the seat table."""
 
     def __init__(self, table: SeatTable) -> None:
+        """Index the table's seat-sharing groups, in which members use the seats of one owner."""
         self._table = table
         self._owners: dict[str, SeatRecord] = {}
-        # The sharers' ids by group, and then by count and version, so that no lookup needs a scan.
+        # Group name -> (seat count, version) -> ordered set of member IDs.
         self._members: dict[str, dict[tuple[int, str], dict[str, None]]] = {}
-        # By pool: what `uses` adds to the table's count, and subtracts from it.
+        # The table counts a shared seat under its owner's version. These per-feature deltas move it
+        # to the highest version that any member runs.
         self._version_corrections = defaultdict[str, Counter[SeatRequirement]](Counter)
-        self._by_holder: dict[str, _GroupsByHolderIndex] = {}
+        self._by_holder: dict[str, _GroupsByHolderIndex] = {}  # Per feature, built on first use.
         for seat in table.held_checkouts() if table.has_groups else ():
             if seat.grant and (group := seat.grant.group):
                 self._add(group, seat, seat.grant)
@@ -176,16 +161,16 @@ class SharingGroupIndex:
 
     def owner(self, group: str) -> SeatRecord | None:
         """Return the first seat record of a group's owner; None if there is no such group."""
-        known = self._owners.get(group)
-        return known and self._table.first_seat(require_grant(known).id)
+        record = self._owners.get(group)
+        return record and self._table.first_seat(require_grant(record).id)
 
     def members(self, group: str) -> list[SeatRecord]:
-        """Return the records of the checkouts that use the seats of this group's owner."""
-        ids = (each for ids in self._members.get(group, {}).values() for each in ids)
-        return [seat for each in ids if (seat := self._table.first_seat(each))]
+        """Return the records of a group's members, excluding the owner."""
+        ids = (member_id for ids in self._members.get(group, {}).values() for member_id in ids)
+        return [seat for member_id in ids if (seat := self._table.first_seat(member_id))]
 
     def count_members(self, group: str) -> int:
-        """Return how many sharers a group has."""
+        """Count a group's members, excluding the owner."""
         return sum(map(len, self._members.get(group, {}).values()))
 
     def other_checkouts(self, grant: SeatGrant) -> list[SeatRecord]:
@@ -200,21 +185,21 @@ class SharingGroupIndex:
         pool: Iterable[PoolLine],
         holder: Mapping[str, object],
     ) -> list[SeatRecord]:
-        """Return the owners of the groups that ``holder`` may join under the DUP_GROUP of ``line``.
+        """Find the groups whose seats ``holder`` may share, and return their owners' records.
 
-        For example, with ``DUP_GROUP=U`` these are the groups of the same user. ``pool`` has all
-        license lines of the feature. Groups whose seats are borrowed, or belong to another suite
-        than ``line``, are left out.
+        The license ``line`` sets the sharing rule: with ``DUP_GROUP=U``, for example, these are the
+        same user's groups. ``pool`` has all of the feature's lines. Groups whose seats are borrowed
+        or belong to a different suite cannot be joined.
         """
-        lines = [each for each in pool if each.suite == line.suite]
-        alike = [each for each in lines if each.shared_by == line.shared_by]
+        suite_lines = [other for other in pool if other.suite == line.suite]
+        same_rule_lines = [other for other in suite_lines if other.shared_by == line.shared_by]
         names: Iterable[str]
-        if line.shared_by is not None and len(alike) == len(lines):
+        if line.shared_by is not None and len(same_rule_lines) == len(suite_lines):
             names = self._get_holder_index(feature, line.shared_by).get(holder)
         else:
-            # One line may share by user and another by host. A search by the owner's fields could
-            # then find a group of the wrong kind, so look the groups up by their names.
-            names = dict.fromkeys(group_name(feature, each, holder) for each in alike)
+            # The lines have different rules, such as by user and by host. A lookup by holder could
+            # return a group formed under another rule, so compute the exact names instead.
+            names = dict.fromkeys(group_name(feature, other, holder) for other in same_rule_lines)
         return [
             owner
             for owner in filter(None, map(self.owner, names))
@@ -223,10 +208,9 @@ class SharingGroupIndex:
         ]
 
     def _get_holder_index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolderIndex:
-        """Return an index that finds a feature's groups by their owner's user, host or display.
+        """Return the index for looking up a feature's sharing groups by user, host or display.
 
-        ``shared_by`` says which of these three fields are compared. The index is built on first
-        use, and then cached.
+        It is built on first use, and rebuilt if the fields to compare (``shared_by``) change.
         """
         index = self._by_holder.get(feature)
         if index is None or index.shared_by != shared_by:
@@ -237,20 +221,19 @@ class SharingGroupIndex:
         return index
 
     def pool_usage_by_version(self, feature: str) -> Counter[SeatRequirement]:
-        """Count the held seats of a pool by version, and by whether they are borrowed.
+        """Count a pool's held seats by ``(version, is_borrowed)``.
 
-        A shared seat counts for the highest version that any checkout runs on it.
+        A shared seat is counted under the highest version that runs on it.
         """
-        uses = Counter(self._table.count_by_requirement(feature))
-        uses.update(self._version_corrections.get(feature, ()))
-        return uses
+        usage = Counter(self._table.count_by_requirement(feature))
+        usage.update(self._version_corrections.get(feature, ()))
+        return usage
 
     def group_usage_by_version(self, owner: SeatGrant) -> Counter[SeatRequirement]:
-        """Count a group's seats by the highest version that runs on each; ``owner`` holds them.
+        """Count a sharing group's seats by ``(version, is_borrowed)``.
 
-        The keys of the result are pairs ``(version, is borrowed)``. For example, the owner runs 1.0
-        on two seats, and a sharer runs 2.0 on one of them. The result then has one seat for 1.0 and
-        one seat for 2.0.
+        Each seat must be licensed for the highest version that runs on it. If the owner runs 1.0 on
+        two seats and a member runs 2.0 on one of them, that is one 1.0 seat and one 2.0 seat.
         """
         members = [(owner.count, owner.version), *self._members.get(owner.group, ())]
         uses = Counter[SeatRequirement]()
@@ -274,14 +257,11 @@ class SharingGroupIndex:
     def plan_ownership_transfer(
         self, owner: SeatRecord, leaving: Collection[str], version: RecordVersion
     ) -> tuple[SeatRecord, ...]:
-        """Return the records that pass the seats of an ending checkout to its largest sharer.
+        """Build the records that transfer a departing owner's seats to its largest group member.
 
-        ``owner`` is a seat record of the ending checkout. ``leaving`` has the ids of all checkouts
-        that end together with it, and none of these can get the seats.
-
-        The result has one record for each seat that passes. A last record deletes the entry that
-        listed the new owner as a sharer. The result is empty if no sharer stays, or if the ending
-        checkout owns no group.
+        This keeps shared seats held while they are in use. Members whose IDs are in ``leaving`` are
+        skipped. The result has one record per transferred seat, then one that deletes the
+        successor's member record. It is empty if there is no successor.
         """
         grant = require_grant(owner)
         sharers = self._members.get(grant.group)
@@ -301,7 +281,10 @@ class SharingGroupIndex:
         )
 
     def update(self, records: Iterable[Record]) -> None:
-        """Update each group's owner and sharers for new records, before the table gets them."""
+        """Update the index of sharing groups. Call this before applying ``records`` to the table.
+
+        The table must still have the records being overwritten, so that they can be unindexed.
+        """
         seats = [record for record in records if isinstance(record, SeatRecord)]
         begun = [(e.grant.group, e, e.grant) for e in seats if e.grant and e.grant.group]
         if not (begun or self._owners or self._members):
@@ -317,48 +300,46 @@ class SharingGroupIndex:
         self._adjust_version_counts(changed, 1)
 
     def _adjust_version_counts(self, groups: Iterable[str], sign: int) -> None:
-        """Adjust the count of held seats by version for groups whose sharers run a higher version.
+        """Apply (``sign=1``) or undo (``-1``) these groups' corrections to the per-version counts.
 
-        The seat table counts a shared seat for its owner's version. The seat must count for the
-        highest version that runs on it, so this object keeps corrections to the table's count. For
-        example, a sharer runs 2.0 on the seat of an owner who runs 1.0. The correction is then +1
-        for 2.0 and -1 for 1.0.
-
-        ``sign`` is 1 to add the corrections for ``groups``, and -1 to remove them.
+        The seat table counts a shared seat under its owner's version, but it must be licensed for
+        the highest version that runs on it. If a member runs 2.0 on the seat of an owner who runs
+        1.0, the correction is +1 for 2.0 and -1 for 1.0.
         """
         for group in groups:
             if group in self._members and (owner := self._owners.get(group)):
                 grant = require_grant(owner)
                 corrections = self._version_corrections[owner.feature]
-                for use, seats in (
+                for requirement, seats in (
                     *self.group_usage_by_version(grant).items(),
                     (grant.requirement, -grant.count),
                 ):
-                    corrections[use] += sign * seats
-                    if not corrections[use]:
-                        del corrections[use]
+                    corrections[requirement] += sign * seats
+                    if not corrections[requirement]:
+                        del corrections[requirement]
 
     def _is_owner(self, grant: SeatGrant) -> bool:
-        known = self._owners.get(grant.group)
-        return known is not None and require_grant(known).id == grant.id
+        owner = self._owners.get(grant.group)
+        return owner is not None and require_grant(owner).id == grant.id
 
     def _add(self, group: str, seat: SeatRecord, grant: SeatGrant) -> None:
         if is_group_member(seat):
-            kind = grant.count, grant.version
-            self._members.setdefault(group, {}).setdefault(kind, {})[grant.id] = None
+            key = grant.count, grant.version
+            self._members.setdefault(group, {}).setdefault(key, {})[grant.id] = None
         elif not is_lingering(grant):
             if group not in self._owners and seat.feature in self._by_holder:
                 self._by_holder[seat.feature].toggle(grant)
             self._owners[group] = seat
 
     def _remove(self, group: str, seat: SeatRecord, grant: SeatGrant) -> None:
+        """Remove a sharing group's member or owner from the index, pruning empty entries."""
         if is_group_member(seat):
-            sharers = self._members[group]
-            kind = grant.count, grant.version
-            del sharers[kind][grant.id]
-            if not sharers[kind]:
-                del sharers[kind]
-            if not sharers:
+            members = self._members[group]
+            key = grant.count, grant.version
+            del members[key][grant.id]
+            if not members[key]:
+                del members[key]
+            if not members:
                 del self._members[group]
         elif self._is_owner(grant):
             del self._owners[group]

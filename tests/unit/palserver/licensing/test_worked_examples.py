@@ -67,7 +67,7 @@ def test_a_holder_leaves_rival_orders_that_carry_their_limit():
 def test_a_seat_that_is_kept_for_a_reservation_comes_last(kept, order):
     master = licensed("2.0 permanent 2 sort=1", "1.0 permanent 1")
     spans, state = all_spans(master.config.lines["A"]), master.service.state
-    pool = {"feature": "A", "lines": master.config.lines, "licensed": spans, "fitting": spans}
+    pool = {"feature": "A", "lines": master.config.lines, "licensed": spans, "eligible": spans}
     choice = SeatSelector(table=master.table, groups=state.groups, holder={}, **pool)
     assert list(choice.iter_free_seats(kept)) == order
 
