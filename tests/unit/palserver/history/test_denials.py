@@ -85,7 +85,7 @@ def test_made_up_users_who_only_wait_are_bounded_too():
         for word, reason in steps
     )
     assert len({each.user for each in counts}) == MAX_NEW_GROUPS + 1
-    assert sum(each.kind == "QUEUED" for each in counts) == 1_000
+    assert sum(each.event_type == "QUEUED" for each in counts) == 1_000
     assert sum(each.no_seat for each in counts) == 1_000
 
 

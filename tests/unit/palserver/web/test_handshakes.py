@@ -22,9 +22,9 @@ def is_begun(monkeypatch, waited_s, gives_up_after_s):
 
     monkeypatch.setattr(handshakes, "perf_counter", lambda: clock.now)
     monkeypatch.setattr(handshakes, "asyncio", SimpleNamespace(sleep=sleep))
-    shares = SimpleNamespace(account=lambda *_: None)
+    shares = SimpleNamespace(get_bucket=lambda *_: None)
     scheduler = SimpleNamespace(
-        note_handshake=lambda: None, shares=shares, take_turn=lambda _: sleep(waited_s)
+        on_handshake=lambda: None, fair_queue=shares, wait_for_admission=lambda _: sleep(waited_s)
     )
     with ours, theirs:
         try:

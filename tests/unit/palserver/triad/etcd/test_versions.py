@@ -17,7 +17,7 @@ from palserver.triad.etcd.versions import ReportedVersions, advice, check_compat
 )
 def test_no_advice_skips_a_minor_version(version, wanted):
     said = [*advice([version]), *warnings({"a": version})]
-    assert [each.rpartition(" release of ")[2] for each in said] == [f"{wanted}."] * bool(wanted)
+    assert [f"latest {wanted} " in each for each in said] == [True] * bool(wanted)
 
 
 @pytest.mark.parametrize(
@@ -43,9 +43,9 @@ def test_which_program_may_start(own, others, cluster, wanted):
     if not wanted:
         assert check_compatible(own, running) is None
         return
-    with pytest.raises(PalError, match=f"etcd {own}, they run {others[0]} at lic0") as refused:
+    with pytest.raises(PalError, match=f"etcd {own} .* {others[0]} at lic0") as refused:
         check_compatible(own, running)
-    assert f"release of etcd {wanted} on" in refused.value.advice
+    assert f"etcd {wanted} " in refused.value.advice
 
 
 def test_a_mismatch_is_named_also_when_it_has_crashed_the_older_members():
@@ -76,5 +76,5 @@ def test_a_mismatch_is_named_also_when_it_has_crashed_the_older_members():
     asyncio.run(follow())
     assert "3.4.23" not in said[0]
     assert "different versions: 3.5.30 at http://a:1, 3.4.23 at http://b:1" in said[1]
-    assert "cannot run together: 3.6.4 at http://a:1, 3.4.23 at http://b:1" in said[2]
-    assert "latest release of 3.5 before" in said[2]
+    assert "incompatible versions: 3.6.4 at http://a:1, 3.4.23 at http://b:1" in said[2]
+    assert "latest 3.5 release before" in said[2]

@@ -68,7 +68,7 @@ class StubMember:
         """Handle a request to the client port."""
         is_local = request.path == "maintenance/status" or request.body.get("serializable")
         if not self.is_up or not (self.has_quorum or is_local):
-            raise EtcdError("no answer in time")
+            raise EtcdError("no response in time")
         if request.path == "kv/txn":
             self.writes += 1
             return {"header": {}}
@@ -169,7 +169,7 @@ def test_no_false_alarm(cluster, own, peers):
 
 def test_a_conflict_with_one_peer_is_reported_and_not_overwritten(cluster):
     cluster.peers[0].checkpoint = (80, 20)
-    assert f"conflicts with that of {PEERS[0].name}." in cluster.check()
+    assert f"data on {PEERS[0].name}." in cluster.check()
     assert not cluster.monitor.is_isolated
     assert cluster.own.writes == 0
 
@@ -202,7 +202,7 @@ def test_a_hash_mismatch_is_reported_until_the_hashes_match(cluster):
     peer = cluster.peers[1]
     peer.hash = 8
     warning = cluster.check()
-    assert f"conflicts with that of {PEERS[1].name}." in warning
+    assert f"data on {PEERS[1].name}." in warning
     peer.compact_revision = 30
     assert cluster.check() == warning
     cluster.own.compact_revision = 30

@@ -72,7 +72,7 @@ def machine(tmp_path, etcd):  # noqa: ARG001
 def test_the_keys_of_the_license_stand_for_a_setting_and_certificates(machine):
     files = machine.read()
     assert files.settings.with_etcd
-    assert files.etcd_keys == tuple(each.public_key for each in machine.requests)
+    assert files.etcd_keys == tuple(each.key for each in machine.requests)
     usual, named = machine.folder.glob("request*.json")
     assert usual.read_bytes() == named.read_bytes()
 
@@ -89,11 +89,11 @@ def test_a_missing_key_is_named(machine):
     """This server's own, or one on a SERVER line."""
     first, second, third = machine.requests
     machine.license_for(first, second, Server(name=third.name, hostid=third.hostid))
-    with pytest.raises(ConfigError, match="a KEY on each SERVER line"):
+    with pytest.raises(ConfigError, match="SERVER line has a KEY"):
         machine.read()
     machine.license_for(first, second, third)
     (machine.folder / "server.pem").unlink()
-    with pytest.raises(ConfigError, match=r"no server\.pem beside the license"):
+    with pytest.raises(ConfigError, match=r"no readable server\.pem"):
         machine.read()
 
 
@@ -106,12 +106,12 @@ def test_swapped_keys_are_blamed_on_the_license_too(machine):
     machine.license_for(*swapped, third)
     with pytest.raises(ConfigError, match=f"the SERVER line for {HOSTS[0]}") as refused:
         machine.read()
-    assert "its KEY must be the key in this machine's request" in refused.value.advice
+    assert "KEY matches this machine" in refused.value.advice
 
 
 def test_with_etcd_no_needs_another_etcd(machine):
     machine.set("with-etcd = no")
-    with pytest.raises(ConfigError, match="three servers need etcd"):
+    with pytest.raises(ConfigError, match="requires etcd"):
         machine.read()
     machine.set("with-etcd = no", "etcd = http://127.0.0.1:1")
     assert machine.read().etcd_keys == ()
@@ -121,7 +121,7 @@ def test_a_folder_that_has_served_with_another_etcd_changes_only_when_asked(mach
     machine.set("etcd = http://127.0.0.1:1")
     save_etcd_mode(machine.read().settings)
     machine.set()
-    with pytest.raises(ConfigError, match=r"another etcd, but etcd in palserver\.ini is missing"):
+    with pytest.raises(ConfigError, match=r"external etcd.* etcd in palserver\.ini"):
         machine.read()
     machine.set("with-etcd = yes")
     save_etcd_mode(machine.read().settings)
@@ -132,7 +132,7 @@ def test_a_folder_that_has_served_with_another_etcd_changes_only_when_asked(mach
 def test_a_folder_of_0_4_with_seats_needs_the_setting_or_the_data_of_a_member(machine):
     with (
         closing(LocalSeatTableCopy(machine.state)),
-        pytest.raises(ConfigError, match="another etcd"),
+        pytest.raises(ConfigError, match="external etcd"),
     ):
         machine.read()
     (machine.state / "etcd" / "lic1-2379" / "member").mkdir(parents=True)
@@ -175,7 +175,7 @@ def shake(client, server):
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.load_verify_locations(cadata=own.trust_anchors.decode())
-        load_chain_from_memory(context, own.chain, own.public_key, "it")
+        load_chain_from_memory(context, own.chain, own.key, "it")
         ends.append(context.wrap_bio(*pipes, is_server, None if is_server else "lic2"))
     for end in ends * 3:
         with suppress(ssl.SSLWantReadError):
