@@ -63,6 +63,7 @@ class DurableState:
         self.effects: list[events.Effect] = [self.ballot, events.OpenLog(is_new=disk.is_reset)]
         self._role = config.role
         self._log_record_count = disk.logged
+        # After a data loss, only a master of a later term can confirm that the log is complete.
         self._min_trusted_term = self._first_complete_term(stored_ballot.term)
 
     def _first_complete_term(self, stored_term: int) -> float:
@@ -124,7 +125,7 @@ class DurableState:
 
     def append(self, records: tuple[Record, ...], now: float, *, up_to: RecordVersion) -> None:
         """Apply consecutive records to the table and log them, compacting an oversized log."""
-        self.lineage = extend_lineage(self.lineage, up_to)
+        self.lineage = extend_lineage(self.lineage, up_to)  # Advance the log position.
         self.table.apply(records, now)
         self._log_record_count += len(records)
         self.effects.append(events.AppendRecords(records=records, lineage=self.lineage))

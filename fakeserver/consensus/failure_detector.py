@@ -61,15 +61,18 @@ class FailureDetector:
     def with_message(self, message: Message, now: float, *, is_response: bool) -> FailureDetector:
         """Return a copy that records the sender of ``message`` as alive at ``now``."""
         previous = self.peers[message.sender]
-        reported = message if isinstance(message, Heartbeat) else previous
+        if isinstance(message, Heartbeat):
+            reachable_peers = message.hears
+            configuration = message.configuration
+        else:
+            reachable_peers = previous.reachable_peers
+            configuration = previous.configuration
         peer = PeerStatus(
             last_seen_at=now,
             last_response_at=now if is_response else previous.last_response_at,
             term=message.term,
-            reachable_peers=message.hears
-            if isinstance(message, Heartbeat)
-            else previous.reachable_peers,
-            configuration=reported.configuration,
+            reachable_peers=reachable_peers,
+            configuration=configuration,
         )
         # This runs for every message, and `replace` would take three times as long.
         return FailureDetector(
@@ -83,28 +86,26 @@ class FailureDetector:
         )
 
     def with_reported_master(self, message: Heartbeat, now: float) -> FailureDetector:
-        """Return a copy updated with the master that a peer's heartbeat reports.
-
-        An unexpired entry is kept if it has a higher term, or if it has the same term and came
-        directly from the master while the new report did not.
-        """
+        """Return a copy updated with the master that a peer's heartbeat reports."""
         known = self.last_master
-        if message.master is not None and message.master is not self.role:
-            is_direct = message.master is message.sender
-            if (
-                known is None
-                or (message.master_term, is_direct) >= (known.term, known.is_direct)
-                or not self._is_unexpired(known, now)
-            ):
-                master = message.master
-                term = message.master_term
-                reported = KnownMaster(
-                    master=master, term=term, last_seen_at=now, is_direct=is_direct
-                )
-                return replace(self, last_master=reported)
-        elif known is not None and message.sender is known.master and message.term >= known.term:
-            return replace(self, last_master=None)  # The master has stopped serving.
-        return self
+        if message.master is None or message.master is self.role:
+            if known is not None and message.sender is known.master and message.term >= known.term:
+                # The master no longer reports itself, so it has stopped serving.
+                return replace(self, last_master=None)
+            return self
+        term = message.master_term
+        is_direct = message.master is message.sender
+        # Prefer the higher term, and then a report from the master itself over a relayed one.
+        if (
+            known is not None
+            and (known.term, known.is_direct) > (term, is_direct)
+            and self._is_unexpired(known, now)
+        ):
+            return self
+        reported = KnownMaster(
+            master=message.master, term=term, last_seen_at=now, is_direct=is_direct
+        )
+        return replace(self, last_master=reported)
 
     def without_master_before(self, term: int) -> FailureDetector:
         """Return a copy without any master older than ``term``, so clients are not sent to it."""

@@ -65,8 +65,9 @@ class HandoverCoordinator:
         It drains to hand over leadership at shutdown, or to fail back to a recovered primary. The
         successor must be able to take over immediately: in sync, and reachable in both directions.
         """
+        wants_handover = is_stopping or (self._failback_enabled and now >= self._next_failback_at)
         is_due = (
-            (is_stopping or (self._failback_enabled and now >= self._next_failback_at))
+            wants_handover
             and replication.followers[self._successor].acked_op is not None
             and detector.was_recently_seen(self._successor, now)
             and self._config.role in detector.peers[self._successor].reachable_peers

@@ -58,16 +58,14 @@ class PeerConnectionLogger:
 
     def update(self, live_peers: Iterable[Role]) -> list[DebugLine]:
         """Return a log line for each peer that connected or disconnected since the last call."""
-        changed = {
-            role: role in live_peers
-            for role in PEER_ROLES[self._role]
-            if (role in live_peers) is not self._logged_as_connected[role]
-        }
-        self._logged_as_connected |= changed
-        return [
-            DebugLine(text=f"{'Connected' if is_up else 'Lost connection'} to {self._hosts[role]}")
-            for role, is_up in changed.items()
-        ]
+        lines = []
+        for role in PEER_ROLES[self._role]:
+            is_connected = role in live_peers
+            if is_connected is not self._logged_as_connected[role]:
+                self._logged_as_connected[role] = is_connected
+                change = "Connected" if is_connected else "Lost connection"
+                lines.append(DebugLine(text=f"{change} to {self._hosts[role]}"))
+        return lines
 
     def on_quorum_lost(self, detector: FailureDetector, now: float) -> list[DebugLine]:
         """Return the log lines for a lost quorum."""

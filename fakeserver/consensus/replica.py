@@ -122,6 +122,7 @@ class Replica:
                 self.effects += self._connection_logger.on_quorum_lost(self.detector, now)
             self._step_down("no second node has acknowledged a heartbeat for too long", now)
         elif self.state is ReplicaState.BARRIER and now >= self._barrier_deadline:
+            # No follower acknowledged the new term's first operation (the barrier) in time.
             self._step_down("no second node took the table of the barrier", now)
 
     def write(self, records: tuple[Record, ...], now: float) -> None:
@@ -229,9 +230,8 @@ class Replica:
             highest_term = max(highest_term, message.asked_term)
         elif isinstance(message, Heartbeat) and message.master is not None:
             highest_term = max(highest_term, message.master_term)
-        return (
-            highest_term > max(self._election.highest_seen_term, self.ballot.term) + MAX_TERM_JUMP
-        )
+        known_term = max(self._election.highest_seen_term, self.ballot.term)
+        return highest_term > known_term + MAX_TERM_JUMP
 
     def _build_response(self, request: PeerRequest, *, accepted: bool) -> PeerResponse:
         """Build the response type that matches a peer's request.
@@ -270,7 +270,7 @@ class Replica:
             return self._build_response(request, accepted=False)
         if request.leading and request.term >= self.ballot.term:
             self._follow(request, now)
-        if request.master is None or request.master_term >= self.ballot.term:
+        if request.master is None or request.master_term >= self.ballot.term:  # Ignore old masters.
             before = self.detector.known_master(now)
             self.detector = self.detector.with_reported_master(request, now)
             self._handover.on_master_update(before, self.detector.known_master(now))
@@ -301,7 +301,7 @@ class Replica:
             )
             durable.append(new_records, now, up_to=master_version)
             self._fetch = None
-        durable.mark_complete()
+        durable.mark_complete()  # No records are missing now.
         return self._build_response(request, accepted=True)
 
     def _follow(self, request: Heartbeat | AppendRequest, now: float) -> None:

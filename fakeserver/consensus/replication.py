@@ -69,19 +69,19 @@ class LogReplicator:
         self._lineage = lineage
         self._resend_s = resend_s
         self._chunk_size = chunk_size
-        # (operation number, records) pairs, retained for followers that lag behind.
-        self._recent_ops: deque[tuple[int, tuple[Record, ...]]] = deque(maxlen=MAX_RECENT_OPS)
+        # The records of each operation up to `op`, retained for followers that lag behind.
+        self._recent_ops: deque[tuple[Record, ...]] = deque(maxlen=MAX_RECENT_OPS)
 
     def add(self, records: tuple[Record, ...]) -> None:
         """Queue an operation for replication. It must already be in the master's table and log."""
         self.op += 1
         self.next_version = RecordVersion(self.term, self.op + 1)
-        self._recent_ops.append((self.op, records))
+        self._recent_ops.append(records)
 
     def count_pending_records(self) -> int:
         """Count the recent records that are not committed yet."""
         uncommitted = islice(reversed(self._recent_ops), max(0, self.op - self.committed))
-        return sum([len(records) for _, records in uncommitted])
+        return sum(map(len, uncommitted))
 
     def collect_due_appends(self, now: float) -> list[tuple[Role, AppendRequest]]:
         """Return the append requests to send now, as (follower, request) pairs.
@@ -96,14 +96,15 @@ class LogReplicator:
             if sent_at is not None and now < sent_at + self._resend_s:
                 continue
             is_behind = follower.acked_op not in (None, self.op)
-            follower.in_flight_since = now if is_behind or follower.needs_probe else None
-            if follower.in_flight_since is not None:
-                follower.needs_probe = False
-                acked_op = follower.acked_op
-                messages[acked_op] = messages.get(acked_op) or self._build_catch_up_request(
-                    acked_op, now
-                )
-                due.append((role, messages[acked_op]))
+            if not is_behind and not follower.needs_probe:
+                follower.in_flight_since = None
+                continue
+            follower.in_flight_since = now
+            follower.needs_probe = False
+            acked_op = follower.acked_op
+            if acked_op not in messages:
+                messages[acked_op] = self._build_catch_up_request(acked_op, now)
+            due.append((role, messages[acked_op]))
         return due
 
     def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
@@ -153,22 +154,31 @@ class LogReplicator:
         If they cannot be sent, build a probe instead. It carries only the master's last operation
         of each term (the lineage), from which the follower works out what to fetch.
         """
-        is_kept = acked_op == self.op or (
-            self._recent_ops and self._recent_ops[0][0] <= (acked_op or 0) + 1
-        )
-        if acked_op is not None and is_kept:
-            # From the end, since a follower rarely lacks more than a few of the recent operations.
-            missing = [self._recent_ops[index][1] for index in range(acked_op - self.op, 0)]
-            if sum(map(len, missing)) <= MAX_APPEND_CHUNKS * self._chunk_size:
-                records = tuple(chain.from_iterable(missing))
-                if (
-                    len(records) <= self._chunk_size
-                    or _count_holder_chars(records) <= MAX_HOLDER_CHARS
-                ):
-                    return self._build_request(now, base_op=acked_op, records=records, lineage=())
+        if acked_op is not None:
+            records = self._records_after(acked_op)
+            if records is not None:
+                return self._build_request(now, base_op=acked_op, records=records, lineage=())
+        # If the term has only its initial no-op, an up-to-date follower can append that directly.
         base_op = 0 if self.op == BARRIER_OP else self.op
         lineage = extend_lineage(self._lineage, RecordVersion(self.term, self.op))
         return self._build_request(now, base_op=base_op, records=(), lineage=lineage)
+
+    def _records_after(self, acked_op: int) -> tuple[Record, ...] | None:
+        """Return the records that a follower is missing, or None if it needs a snapshot.
+
+        It needs one if the records are no longer retained, or would not fit in one message.
+        """
+        missing_count = self.op - acked_op
+        if missing_count and (not self._recent_ops or missing_count > len(self._recent_ops)):
+            return None
+        # Index from the end of the deque, because a follower is rarely far behind.
+        missing_ops = [self._recent_ops[index] for index in range(-missing_count, 0)]
+        if sum(map(len, missing_ops)) > MAX_APPEND_CHUNKS * self._chunk_size:
+            return None
+        records = tuple(chain.from_iterable(missing_ops))
+        if len(records) > self._chunk_size and _count_holder_chars(records) > MAX_HOLDER_CHARS:
+            return None
+        return records
 
     def _build_request(
         self, now: float, *, base_op: int, records: tuple[Record, ...], lineage: Lineage

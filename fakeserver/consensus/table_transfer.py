@@ -132,15 +132,11 @@ class SnapshotFetcher:
         self._transfer_id = number
         self._received_count = 0
         self._common_version = last_common_version(durable.lineage, lineage)
-        self._diverged_records = (
-            _records_since(durable.table, self._common_version)
-            if self._common_version != INITIAL_VERSION
-            else ()
-        )
-        if (
-            self._common_version == INITIAL_VERSION
-            or len(self._diverged_records) > MAX_DIVERGED_RECORDS
-        ):
+        self._diverged_records: tuple[Record, ...] = ()
+        if self._common_version != INITIAL_VERSION:
+            self._diverged_records = _records_since(durable.table, self._common_version)
+        if len(self._diverged_records) > MAX_DIVERGED_RECORDS:
+            # There are too many to list in a request, so fetch the whole table.
             self._common_version = INITIAL_VERSION
             self._diverged_records = ()
         self._staging_table = durable.table
@@ -170,15 +166,14 @@ class SnapshotFetcher:
     def store_chunk(self, chunk: TableChunkResponse, now: float) -> bool:
         """Stage and log a snapshot chunk. After the last one, install the table and return True."""
         self.last_progress_at = now
-        is_only_chunk = len(chunk.records) == chunk.total
-        if not self._received_count:
-            self._staging_table = self._create_staging_table(
-                now, in_place=is_only_chunk and not self._diverged_records
-            )
+        is_first_chunk = not self._received_count
+        if is_first_chunk:
+            # A single chunk with nothing to roll back applies atomically, so it needs no copy.
+            in_place = len(chunk.records) == chunk.total and not self._diverged_records
+            self._staging_table = self._create_staging_table(now, in_place=in_place)
         self._staging_table.apply(chunk.records, now)
-        self._durable.append_chunk(
-            chunk.records, since=None if self._received_count else self._common_version
-        )
+        since = self._common_version if is_first_chunk else None
+        self._durable.append_chunk(chunk.records, since=since)
         self._received_count += len(chunk.records)
         self.send_at = now  # Request the next chunk immediately.
         if self._received_count < chunk.total:
@@ -191,11 +186,9 @@ class SnapshotFetcher:
         if self._common_version == INITIAL_VERSION:
             return SeatTable(self._durable.features, now=now)
         # Copying 100,000 seats takes 0.1 s, so avoid it for the usual single-chunk transfer.
-        return (
-            self._durable.table
-            if in_place
-            else self._durable.table.copy_without(self._diverged_records)
-        )
+        if in_place:
+            return self._durable.table
+        return self._durable.table.copy_without(self._diverged_records)
 
 
 def _records_since(table: SeatTable, since: RecordVersion) -> tuple[Record, ...]:

@@ -37,7 +37,7 @@ class ElectionManager:
         """Grant or reject a vote. This node may itself be leader until ``leading_until``."""
         durable = self._durable
         has_history = durable.has_history(request.sender)  # Seats may have been granted before.
-        if self._has_priority_over(request, now):
+        if self._has_priority_over(request, now):  # This node is the preferred candidate.
             decision = VoteDecision(granted=False, retry_s=self._heartbeat_s)
             return self.build_response(request, decision, has_history=has_history)
         decision = voting_rules.decide_vote(
@@ -52,9 +52,8 @@ class ElectionManager:
         if decision.granted:
             self._candidacy = None
             # Give the candidate time to win and announce itself.
-            self._retry_at = now + 1.5 * voting_rules.election_retry_delay_s(
-                self._role, self._heartbeat_s
-            )
+            delay_s = voting_rules.election_retry_delay_s(self._role, self._heartbeat_s)
+            self._retry_at = now + 1.5 * delay_s
             # Persist the vote before responding, so that a restart cannot cause a second vote.
             durable.adopt_cluster_id(request.cluster)
             durable.grant_vote(request.asked_term, request.sender)

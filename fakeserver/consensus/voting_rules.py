@@ -72,11 +72,9 @@ class VoterState:
 
     def unknown_leases_until(self, *, has_history: bool) -> float:
         """Return until when clients may hold leases that this node has lost (E2)."""
-        return (
-            self.lost_leases_expire_at
-            if self.may_have_lost_records or (self.started_empty and has_history)
-            else LONG_AGO
-        )
+        if self.may_have_lost_records or (self.started_empty and has_history):
+            return self.lost_leases_expire_at
+        return LONG_AGO
 
 
 def initial_voter_state(
@@ -134,9 +132,8 @@ def decide_vote(
     ``ballot`` is the persisted term and vote. ``has_history`` means that another node may have
     granted seats before. This node may itself be leader until ``leading_until``.
     """
-    if request.sender not in CANDIDATES or not can_vote_for(
-        ballot, request.asked_term, request.sender
-    ):
+    is_eligible = request.sender in CANDIDATES
+    if not is_eligible or not can_vote_for(ballot, request.asked_term, request.sender):
         return VoteDecision(granted=False)
     blocked_until = max(
         leading_until,

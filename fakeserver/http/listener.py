@@ -68,7 +68,7 @@ class ConnectionListener:
         self._spare_fd: int | None = None  # Released to send an error when descriptors run out.
 
     async def open(self) -> None:
-        """Start accepting, and reserve a descriptor for rejecting clients if they run out."""
+        """Start accepting connections, and set aside a file descriptor for overload errors."""
         _raise_mmap_threshold()  # Makes asyncio's read buffers cheaper to allocate.
         self._socket.setblocking(False)
         self._socket.listen(BACKLOG)

@@ -302,13 +302,13 @@ class PeerConnection(asyncio.Protocol):
         if not separator and len(headers) < MAX_HEADER_BYTES and self._expects_response:
             return  # The headers are incomplete.
         length_match = _CONTENT_LENGTH.search(headers + b"\r\n")
-        if (
-            not self._expects_response
-            or length_match is None
-            or not len(body) <= int(length_match[1]) <= MAX_PEER_MESSAGE_BYTES
-        ):
+        if not self._expects_response or length_match is None:
             self.disconnect()
-        elif len(body) == int(length_match[1]):
+            return
+        content_length = int(length_match[1])
+        if len(body) > content_length or content_length > MAX_PEER_MESSAGE_BYTES:
+            self.disconnect()
+        elif len(body) == content_length:
             self._buffer = b""
             self._expects_response = False
             self.has_responded = True

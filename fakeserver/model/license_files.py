@@ -48,13 +48,13 @@ def resolve_server_order(files: Sequence[LicenseFile]) -> tuple[tuple[ServerLine
     >>> resolve_server_order([here, here]) == ((b, a), True)
     True
     """
-    first = files[0].servers
-    alike = [
-        one for one in files if sorted_server_addresses(one) == sorted_server_addresses(files[0])
-    ]
-    if len({tuple(map(_server_address, one.servers)) for one in alike}) == 1:
-        return first, True
-    return tuple(sorted(first, key=_server_address)), False
+    servers = files[0].servers
+    addresses = sorted_server_addresses(files[0])
+    matching_files = [file for file in files if sorted_server_addresses(file) == addresses]
+    orderings = {tuple(map(_server_address, file.servers)) for file in matching_files}
+    if len(orderings) == 1:
+        return servers, True
+    return tuple(sorted(servers, key=_server_address)), False
 
 
 def sorted_server_addresses(license_file: LicenseFile) -> list[tuple[str, int]]:

@@ -243,7 +243,8 @@ def decode(kind: str, fields: Mapping[str, object]) -> Message:
     Raises:
         ValueError: The kind is unknown, or a field is missing or has the wrong type.
     """
-    cls = _MESSAGE_CLASSES.get((kind, json_fields.read_bool(fields.get("reply"), "reply")))
+    is_response = json_fields.read_bool(fields.get("reply"), "reply")
+    cls = _MESSAGE_CLASSES.get((kind, is_response))
     if cls is None:
         raise json_fields.FieldError(f"Unknown kind of peer message: {kind!r:.40}.")
     readers = _FIELD_READERS[cls]

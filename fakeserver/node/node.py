@@ -175,12 +175,7 @@ class NodeStateMachine:
         self._close_service_if_deposed(now)
         if self._service:
             self._respond_to_committed()
-            for token in self._uncommitted.pop_timed_out(now):
-                detail = "Replication timed out. Retry the request."
-                rejection = problem_response(
-                    "electing", detail, retry_after_s=self.config.heartbeat_s
-                )
-                self._respond(token, _unconfirmed(rejection))
+            self._fail_timed_out(now)
         # Check this after responding, because a handover waits for all pending responses.
         pending_count = len(self._uncommitted.waiting)
         is_draining = self._replica.state is ReplicaState.DRAINING
@@ -197,7 +192,15 @@ class NodeStateMachine:
         deadline = min(self._long_polls.next_deadline, self._uncommitted.next_deadline)
         if self._service is None or self._replica.state is not ReplicaState.SERVING:
             return deadline
-        return now if self._long_polls.requests else min(deadline, self._service.next_expiry)
+        if self._long_polls.requests:
+            return now  # Serve the next batch immediately.
+        return min(deadline, self._service.next_expiry)
+
+    def _fail_timed_out(self, now: float) -> None:
+        for token in self._uncommitted.pop_timed_out(now):
+            detail = "Replication timed out. Retry the request."
+            rejection = problem_response("electing", detail, retry_after_s=self.config.heartbeat_s)
+            self._respond(token, _unconfirmed(rejection))
 
     def _respond_to_committed(self) -> None:
         replication = self._replica.replication
@@ -274,11 +277,7 @@ class NodeStateMachine:
             )
 
     def _expire_leases(self, service: LicenseService, now: float) -> None:
-        """Release the seats of expired leases, and log them.
-
-        This is skipped during a handover, where new writes could keep the successor from catching
-        up.
-        """
+        """Release and log expired leases, except during a handover, which writes could stall."""
         if now < service.next_expiry or self._replica.state is not ReplicaState.SERVING:
             return
         records, usage_events = service.expire(now)

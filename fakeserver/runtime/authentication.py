@@ -84,12 +84,10 @@ def create_peer_tls_context(settings: NodeSettings) -> ssl.SSLContext | None:
     credentials = settings.credentials
     if not credentials.certificate:
         return None
-    create_context = ssl.create_default_context
-    context = (
-        load_ca_file(credentials.ca_file, create_context)
-        if credentials.ca_file
-        else create_context()
-    )
+    if credentials.ca_file:
+        context = load_ca_file(credentials.ca_file, ssl.create_default_context)
+    else:
+        context = ssl.create_default_context()
     context.load_cert_chain(credentials.certificate, credentials.key_file or None, NO_PASSWORD)
     return context
 

@@ -321,7 +321,8 @@ class NodeDriver:
         """Fail all pending client requests with ``error``."""
         self._batch.clear()
         while self._response_callbacks:
-            self._response_callbacks.popitem()[1](error)
+            _, respond = self._response_callbacks.popitem()
+            respond(error)
 
     def _crash_at_failpoint(
         self, event: events.Event, effects: tuple[events.Effect, ...]
@@ -372,12 +373,12 @@ class NodeDriver:
         is_redundant_ack = False
         if isinstance(message, peer_messages.AppendResponse) and message.accepted:
             version = RecordVersion(message.term, message.op)
-            # The other follower has already acknowledged this, and it is not the term's first
-            # no-op.
+            # Apart from the term's initial no-op, an operation needs only one follower's ack.
             is_redundant_ack = version <= self._highest_acked and message.op > BARRIER_OP
             self._highest_acked = max(self._highest_acked, version)
         if is_redundant_ack and message.sender is Role.TERTIARY:
-            # The tertiary never becomes master, so it may lag. The delay batches its next append.
+            # The third node never becomes master, so it may lag. Delaying its ack lets more
+            # operations accumulate for its next append request.
             loop = asyncio.get_running_loop()
             loop.call_later(REDUNDANT_ACK_DELAY_S, self._handle_delayed, self._node, response)
         else:

@@ -62,10 +62,13 @@ def _build_log_entry(records: Iterable[Mapping[str, Any]]) -> dict[str, object]:
     """Collapse format 1 records into one log entry with the newest of each seat and tombstone."""
     # Term 0 marks placeholders for seats that were never written.
     written = sorted((record for record in records if record["term"]), key=_version)
-    seats = {
-        (record["feature"], record["index"]): record for record in written if "dead" not in record
-    }
-    tombstones = {record["dead"]: record for record in written if "dead" in record}
+    seats = {}
+    tombstones = {}
+    for record in written:
+        if "dead" in record:
+            tombstones[record["dead"]] = record
+        else:
+            seats[record["feature"], record["index"]] = record
     # Format 1 logs can contain obsolete tombstones for checkouts that still hold a seat.
     for seat in seats.values():
         if seat["grant"]:

@@ -108,7 +108,7 @@ class NodeStorage:
         if self._is_persistent or self.ballot is None:
             self._replace_ballot(content)
         else:
-            self._overwrite_ballot(content)
+            self._overwrite_ballot(content)  # Faster, but not safe against a power failure.
         self.ballot = ballot
         self._cluster = ballot.cluster
 

@@ -71,16 +71,7 @@ class TableLogFile:
         self._valid_bytes = line_count = 0
         size = self._path.stat().st_size if self._path.exists() else 0
         for lines in _read_line_batches(self._path) if size else ():
-            payloads = [content for line in lines if (content := verify_checksum(line)) is not None]
-            if len(payloads) < len(lines):
-                bad = next(
-                    index for index, line in enumerate(lines) if verify_checksum(line) is None
-                )
-                if self._valid_bytes + sum(map(len, lines[: bad + 1])) < size:
-                    raise InvalidStateError(
-                        f"The state in {self._path} is corrupt: line {line_count + bad + 1} has an"
-                        " invalid checksum."
-                    )
+            payloads = self._verify_lines(lines, first_number=line_count + 1, file_size=size)
             for fields in _parse_lines(payloads):
                 if "format" in fields:
                     # A header. Its cluster ID is not checked, since a new node may adopt another.
@@ -92,7 +83,29 @@ class TableLogFile:
             line_count += len(lines)
         # Borrowed seats must be durable, and the last run may have crashed before its fsync.
         self._has_borrowed_seats = self._force_fsync = has_borrowed_seat(replayer.records.values())
-        return header, replayer, self._valid_bytes < size or not header
+        has_torn_tail = self._valid_bytes < size or not header
+        return header, replayer, has_torn_tail
+
+    def _verify_lines(
+        self, lines: list[bytes], *, first_number: int, file_size: int
+    ) -> list[bytes]:
+        """Verify the checksums of the next batch of log lines, and return their JSON payloads.
+
+        A bad last line is a torn write and is skipped. Any other raises InvalidStateError.
+        """
+        payloads = []
+        for index, line in enumerate(lines):
+            payload = verify_checksum(line)
+            if payload is not None:
+                payloads.append(payload)
+                continue
+            end_offset = self._valid_bytes + sum(map(len, lines[: index + 1]))
+            if end_offset < file_size:
+                raise InvalidStateError(
+                    f"The state in {self._path} is corrupt: line {first_number + index} has an"
+                    " invalid checksum."
+                )
+        return payloads
 
     # --- writing ----------------------------------------------------------------------------------
 
@@ -229,7 +242,9 @@ def _read_line_batches(path: Path) -> Iterator[list[bytes]]:
 
 def _parse_lines(payloads: Sequence[bytes]) -> Iterator[dict[str, Any]]:
     """Parse JSON log lines, merging consecutive appends into one entry for faster replay."""
-    for is_append, entries in groupby(json.loads(b"[%b]" % b",".join(payloads)), key=_is_append):
+    # Parsing all lines as one array takes half the time.
+    all_entries = json.loads(b"[%b]" % b",".join(payloads))
+    for is_append, entries in groupby(all_entries, key=_is_append):
         if is_append:
             appends = list(entries)
             records = [record for entry in appends for record in entry["records"]]

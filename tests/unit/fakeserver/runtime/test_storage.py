@@ -287,9 +287,7 @@ def test_an_altered_ballot_is_refused(folder: Path) -> None:
 
 def test_the_state_of_another_cluster_is_refused(folder: Path) -> None:
     """The message names both clusters."""
-    with pytest.raises(
-        InvalidStateError, match=r"belongs to cluster 'c1', .* cluster 'c2'"
-    ):
+    with pytest.raises(InvalidStateError, match=r"belongs to cluster 'c1', .* cluster 'c2'"):
         load(folder, cluster="c2")
     assert read_cluster_id(folder) == "c1"
     assert read_cluster_id(folder / "nowhere") is None
@@ -309,9 +307,7 @@ def test_a_newer_format_is_refused(folder: Path) -> None:
     """State from a newer version."""
     content = b'{"format":4,"anything":"else"}'
     (folder / "ballot.json").write_bytes(b"%08x %b\n" % (crc32(content), content))
-    with pytest.raises(
-        InvalidStateError, match=r"format 4, .* reads format 3"
-    ):
+    with pytest.raises(InvalidStateError, match=r"format 4, .* reads format 3"):
         load(folder)
 
 
