@@ -65,9 +65,11 @@ class LicenseServer:
         address is unavailable, and also calls ``on_ready`` when it starts waiting.
         """
         self._wait_for_address = wait_for_address
-        self._settings, self._on_ready = settings, on_ready
+        self._settings = settings
+        self._on_ready = on_ready
         self._loop = _new_loop()
-        self._stop_requested, self._reread_requested = asyncio.Event(), asyncio.Event()
+        self._stop_requested = asyncio.Event()
+        self._reread_requested = asyncio.Event()
 
     def run(self) -> None:
         """Serve until `stop` is called. Raises PalError on a startup failure or fatal error."""
@@ -96,7 +98,8 @@ class LicenseServer:
 
     async def _run(self) -> None:
         """Acquire the server's resources, serve, and release them in reverse order."""
-        settings, max_sockets = self._settings, raise_descriptor_limit()
+        settings = self._settings
+        max_sockets = raise_descriptor_limit()
         files = load_server_files(settings)
         settings = fill_derived_settings(settings, files)
         files = replace(files, settings=settings)
@@ -174,13 +177,19 @@ class LicenseServer:
                 if is_standalone and not node.suspension_reason:
                     await node.became_master.wait()
                     await admin.check_startup_config()
-                chores = (web.serve(sockets), node.tick_forever(), self._reread_on_demand(execute))
-                upkeep = (node.events.flush_periodically(), admin.sync_peers(), admin.watch_files())
-                tasks = [group.create_task(chore) for chore in (*chores, *upkeep)]
-                tasks.append(group.create_task(admin.previous_servers.watch()))
-                tasks.append(group.create_task(node.publish_health()))
-                tasks.append(group.create_task(admin.sync_server_keys()))
-                tasks.append(group.create_task(_listen_on_new_addresses(node, web, sockets)))
+                background_jobs = (
+                    web.serve(sockets),
+                    node.tick_forever(),
+                    self._reread_on_demand(execute),
+                    node.events.flush_periodically(),
+                    admin.sync_peers(),
+                    admin.watch_files(),
+                    admin.previous_servers.watch(),
+                    node.publish_health(),
+                    admin.sync_server_keys(),
+                    _listen_on_new_addresses(node, web, sockets),
+                )
+                tasks = [group.create_task(job) for job in background_jobs]
                 if is_standalone:
                     await admin.previous_servers.first_probe_done.wait()
                     if not node.suspension_reason:
@@ -262,8 +271,10 @@ async def _listen_on_new_addresses(
     node: ServerNode, web: WebServer, sockets: Sequence[socket.socket]
 ) -> None:
     """Listen on addresses that appear after startup, such as when the network comes up late."""
-    server, listen = node.files.server, node.settings.listen
-    addresses, port = [sock.getsockname()[0] for sock in sockets], sockets[0].getsockname()[1]
+    server = node.files.server
+    listen = node.settings.listen
+    addresses = [sock.getsockname()[0] for sock in sockets]
+    port = sockets[0].getsockname()[1]
     host, _ = machine.get_listen_endpoint(server, listen)
     async for sock in address_monitor.bind_new_addresses(host, port, addresses):
         addresses.append(sock.getsockname()[0])

@@ -23,9 +23,13 @@ def matches_any_server(name: str, names: Iterable[str]) -> bool:
     [True, True, False]
     """
     port, _, host = name.lower().partition("@")
-    for other_port, _, other in (entry.lower().partition("@") for entry in names):
-        is_same_host = host in {other, other.partition(".")[0]} or other == host.partition(".")[0]
-        if is_same_host and (port == other_port or not port or not other_port):
+    short_host = host.partition(".")[0]
+    for other in names:
+        other_port, _, other_host = other.lower().partition("@")
+        other_short_host = other_host.partition(".")[0]
+        hosts_match = host in {other_host, other_short_host} or other_host == short_host
+        ports_match = port == other_port or not port or not other_port
+        if hosts_match and ports_match:
             return True
     return False
 
@@ -50,4 +54,6 @@ def normalize_ip_address(text: str) -> str:
     elif text.count(":") == 1:
         text = text.partition(":")[0]
     # A dual-stack socket reports IPv4 clients as IPv4-mapped IPv6 addresses.
-    return (text.lower().removeprefix("::ffff:") if "." in text else text).partition("%")[0]
+    if "." in text:
+        text = text.lower().removeprefix("::ffff:")
+    return text.partition("%")[0]

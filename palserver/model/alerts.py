@@ -56,33 +56,47 @@ def license_alerts(
     ``upcoming`` maps future times to the license lines that take effect then. ``ignored_files``
     were skipped for their ``.txt`` extension, and are mentioned because one may be the renewal.
     """
-    ending: dict[float, list[str]] = {}
-    for feature, lines in pools.items():
-        stages = {LONG_AGO: lines} | {at: e.get(feature, ()) for at, e in (upcoming or {}).items()}
-        last = max(line.until_s for line in lines)
-        for end in {*stages, *(line.until_s for each in stages.values() for line in each)}:
-            is_near = wall_s < end <= wall_s + warn_before_s
-            if (is_near and not _is_renewed(stages, end)) or wall_s >= end == last:
-                ending.setdefault(end, []).append(feature)
-    for end, features in sorted(ending.items()):
-        text = _expiry_alert(
-            "license", f"A license for {abbreviate_names(features)}", end, wall_s
-        ).text
+    expiring = _find_expiring_features(pools, upcoming or {}, wall_s, warn_before_s)
+    for expiry_s, features in sorted(expiring.items()):
+        subject = f"A license for {abbreviate_names(features)}"
+        text = _expiry_alert("license", subject, expiry_s, wall_s).text
         if ignored_files:
-            text += (
-                f" {abbreviate_names(ignored_files)} {'are' if ignored_files[1:] else 'is'}"
-                f" not read. {REMOVE_TXT_ADVICE}"
-            )
+            verb = "are" if len(ignored_files) > 1 else "is"
+            text += f" {abbreviate_names(ignored_files)} {verb} not read. {REMOVE_TXT_ADVICE}"
         yield Alert(kind="license", text=text)
+    has_expired = any(expiry_s <= wall_s for expiry_s in expiring)
     if not pools:
         text = "Cannot grant seats: the license has no usable lines. See the log for details."
         yield Alert(kind="license", text=text)
-    elif not has_valid_line(pools, wall_s) and not any(end <= wall_s for end in ending):
+    elif not has_valid_line(pools, wall_s) and not has_expired:
         text = (
             "Cannot grant seats: the license's start date is in the future. Check the server's"
             " clock and log."
         )
         yield Alert(kind="license", text=text)
+
+
+def _find_expiring_features(
+    pools: LinesByFeature, upcoming: Mapping[float, LinesByFeature], wall_s: float, window_s: float
+) -> dict[float, list[str]]:
+    """Group by expiry time the features that have expired or will lose seats within ``window_s``.
+
+    ``upcoming`` maps future times to the license lines that take effect then, such as renewals.
+    """
+    expiring: dict[float, list[str]] = {}
+    for feature, lines in pools.items():
+        timeline = {LONG_AGO: lines}
+        for start_s, future_pools in upcoming.items():
+            timeline[start_s] = future_pools.get(feature, ())
+        final_expiry_s = max(line.until_s for line in lines)
+        expiry_times = [line.until_s for period in timeline.values() for line in period]
+        # Seats can be lost when new lines take effect, as well as when a line expires.
+        for change_s in {*timeline, *expiry_times}:
+            is_soon = wall_s < change_s <= wall_s + window_s
+            has_expired = change_s == final_expiry_s and change_s <= wall_s
+            if (is_soon and not _is_renewed(timeline, change_s)) or has_expired:
+                expiring.setdefault(change_s, []).append(feature)
+    return expiring
 
 
 def _is_renewed(timeline: Mapping[float, Sequence[PoolLine]], change_s: float) -> bool:

@@ -21,7 +21,8 @@ DAY_S = 24 * HOUR_S
 CLOCK_JUMP_THRESHOLD_S = 60.0
 """Clocks that differ by at most this much agree. A larger step is a jump."""
 
-DISTRUST_RANGE_S = HOUR_S, DAY_S
+MIN_DISTRUST_S = HOUR_S
+MAX_DISTRUST_S = DAY_S
 """The minimum and maximum time for which the clock is distrusted after a jump.
 
 Within these bounds, the period equals the size of the jump. After that, the new time is accepted.
@@ -71,21 +72,21 @@ class ClockJumpMonitor:
         self._distrust_until = 0.0
         # If true, the trusted time is behind by the unknown length of the downtime.
         self._jumped_while_stopped = False
-        if saved is None:
-            return
-        ahead_s = saved.wall_s - saved.trusted_s
-        if (
-            ahead_s
-            and -CLOCK_JUMP_THRESHOLD_S
-            < wall_s - saved.wall_s
-            < abs(ahead_s) - CLOCK_JUMP_THRESHOLD_S
-        ):
-            self.local = self.local._replace(trusted_s=self.local.wall_s - ahead_s)
+        if saved is not None:
+            self._restore(saved, wall_s, elapsed_s)
+
+    def _restore(self, saved: SavedClockState, wall_s: float, elapsed_s: float) -> None:
+        """Decide at startup whether to trust the wall clock, given the previous run's state."""
+        jump_s = saved.wall_s - saved.trusted_s
+        downtime_s = wall_s - saved.wall_s
+        if jump_s and -CLOCK_JUMP_THRESHOLD_S < downtime_s < abs(jump_s) - CLOCK_JUMP_THRESHOLD_S:
+            # The previous run saw a jump that has not been corrected, so keep distrusting it.
+            self.local = self.local._replace(trusted_s=self.local.wall_s - jump_s)
             self._distrust_until = saved.doubted_until_s - self.local.wall_s
         elif not _is_plausible_downtime(wall_s - saved.trusted_s):
-            self._start_distrust(
-                ClockOffsets(self.local.wall_s, saved.trusted_s - elapsed_s), elapsed_s
-            )
+            # The clock jumped while the server was stopped, so resume from the last trusted time.
+            offsets = ClockOffsets(self.local.wall_s, saved.trusted_s - elapsed_s)
+            self._start_distrust(offsets, elapsed_s)
             self._jumped_while_stopped = True
 
     @property
@@ -173,21 +174,22 @@ class ClockJumpMonitor:
                 text="The clock has jumped and is now"
                 f" {_format_offset(self.local.wall_s - self.local.trusted_s)}. If the new time"
                 f" is wrong, correct it before the clock reaches {until} UTC. Until then,"
-                " borrowed seats and usage history use whichever time is earlier.",
+                " borrowed seats and usage history use the earlier time.",
             )
         if self.find_overruling_clock(self.local.wall_s):
-            agreeing = (
+            evidence = (
                 "The other two servers agree on a different time."
                 if len(self.last_known_peers) == 2
                 else "Another server's clock matches this server's time before the jump."
             )
             yield Alert(
                 kind="clock",
-                text=f"{agreeing} That time is being used for licenses and borrowed seats. If this"
+                text=f"{evidence} That time is being used for licenses and borrowed seats. If this"
                 " server's clock is wrong, correct it.",
             )
-        for name, other in sorted(self.peers.items()):
-            if abs(ahead_s := other.wall_s - self.local.wall_s) > CLOCK_JUMP_THRESHOLD_S:
+        for name, peer in sorted(self.peers.items()):
+            ahead_s = peer.wall_s - self.local.wall_s
+            if abs(ahead_s) > CLOCK_JUMP_THRESHOLD_S:
                 yield Alert(
                     kind="clock",
                     text=f"Compared with this server, the clock on {name} is"
@@ -197,9 +199,7 @@ class ClockJumpMonitor:
     def _start_distrust(self, offsets: ClockOffsets, elapsed_s: float) -> None:
         self.local = offsets
         jump_s = abs(offsets.wall_s - offsets.trusted_s)
-        self._distrust_until = elapsed_s + min(
-            max(jump_s, DISTRUST_RANGE_S[0]), DISTRUST_RANGE_S[1]
-        )
+        self._distrust_until = elapsed_s + min(max(jump_s, MIN_DISTRUST_S), MAX_DISTRUST_S)
 
 
 def _is_plausible_downtime(seconds: float) -> bool:

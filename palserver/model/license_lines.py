@@ -133,6 +133,7 @@ def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = Non
         max_regular = largest_order_size(
             [span for span in pool if not span.line.is_overdraft], group
         )
+        # Cap the regular seats first, then the total including overdraft seats.
         seats += min(min(regular, max_regular) + overdraft, largest_order_size(pool, group))
     return seats
 
@@ -206,19 +207,20 @@ def summarize_pool(
     valid_lines = [span.line for span in spans]
     total = count_seats(spans)
     overdraft = total - count_seats(span for span in spans if not span.line.is_overdraft)
-    until_s = max(line.until_s for line in valid_lines or lines)
-    versions = sorted(
-        {line.version for line in valid_lines or lines}, key=version_key, reverse=True
-    )
-    return {
-        "total": total,
-        **({"overdraft": overdraft} if overdraft else {}),
-        **({"orders": describe_orders(valid_lines)} if has_overlapping_orders(valid_lines) else {}),
-        "version": versions[0],
-        **({"lower_versions": versions[1:]} if versions[1:] else {}),
-        "vendor": (valid_lines or lines)[0].vendor,
-        "expires": format_expiry_date(until_s),
-    }
+    shown_lines = valid_lines or lines
+    until_s = max(line.until_s for line in shown_lines)
+    versions = sorted({line.version for line in shown_lines}, key=version_key, reverse=True)
+    summary: dict[str, object] = {"total": total}
+    if overdraft:
+        summary["overdraft"] = overdraft
+    if has_overlapping_orders(valid_lines):
+        summary["orders"] = describe_orders(valid_lines)
+    summary["version"] = versions[0]
+    if len(versions) > 1:
+        summary["lower_versions"] = versions[1:]
+    summary["vendor"] = shown_lines[0].vendor
+    summary["expires"] = format_expiry_date(until_s)
+    return summary
 
 
 def deny_if_unlicensed(

@@ -82,20 +82,16 @@ class SeatGrant:
     @property
     def license_expires_at(self) -> float:
         """The Unix time at which the seats' license expires, or infinity if none was stored."""
-        return (
-            float(self.holder_with_metadata.get("_ends", NEVER))
-            if '"_ends"' in self.holder_json
-            else NEVER
-        )
+        if '"_ends"' not in self.holder_json:
+            return NEVER
+        return float(self.holder_with_metadata.get("_ends", NEVER))
 
     @property
     def requested_ttl_s(self) -> float:
         """The TTL that the client requested, or infinity if it did not specify one."""
-        return (
-            float(self.holder_with_metadata.get("_ttl", NEVER))
-            if '"_ttl"' in self.holder_json
-            else NEVER
-        )
+        if '"_ttl"' not in self.holder_json:
+            return NEVER
+        return float(self.holder_with_metadata.get("_ttl", NEVER))
 
 
 def strip_holder_metadata(holder: Mapping[str, Any]) -> dict[str, Any]:
@@ -115,9 +111,9 @@ def encode_holder(
         holder = {"_group": group, **holder}
     if requested_ttl_s is not None:
         holder = {**holder, "_ttl": requested_ttl_s}
-    return to_json(
-        holder if license_expires_at == NEVER else {**holder, "_ends": license_expires_at}
-    )
+    if license_expires_at != NEVER:
+        holder = {**holder, "_ends": license_expires_at}
+    return to_json(holder)
 
 
 @fast_dataclass

@@ -67,7 +67,8 @@ class AdaptiveTtl:
                 extended_s or ttl_s,
             )
         self.alerts = []
-        if required_s > (active_s := extended_s or ttl_s):
+        active_s = extended_s or ttl_s
+        if required_s > active_s:
             subject = f"--ttl {ttl_s:g}" if self._is_fixed else f"A TTL of {active_s:g} s"
             advice = f"Remove --ttl, or set it to {rounded_s:g}."
             if rounded_s > MAX_ADAPTIVE_TTL_S:

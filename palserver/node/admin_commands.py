@@ -27,6 +27,7 @@ from palserver.config.message_context import replace_flags_with_ini_keys, reword
 from palserver.config.split_brain.server_history import ServerHistory
 from palserver.events.event import EventQuery
 from palserver.licensing.checks.address_families import address_family_alerts
+from palserver.licensing.checks.dry_run import PredictedDenial
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.model.matched_text import UNKNOWN_COMMAND
@@ -81,13 +82,7 @@ class AdminCommandHandler:
                 flags = {name: bool(arguments.get(name)) for name in ("force", "preview")}
                 return await self.reread(**flags)
             case "served":
-                # Report the active configuration and checkouts, for comparison with new files.
-                key = self._node.settings.server_key
-                held = summarize_checkouts(self._node.held_checkouts())
-                served = {"served": asdict(self.file_monitor.served), "held": held}
-                config = self._node.settings.config
-                paths = {"key": key and str(key), "config": config and str(config)}
-                return served | paths | {"port": self._port}
+                return self._describe_active_config()
             case "remove":
                 return await self.remove(**arguments)
             case "history":
@@ -98,6 +93,18 @@ class AdminCommandHandler:
             case "password":
                 return await self._store_password(decode_password(arguments))
         raise PalError(f"The running server {UNKNOWN_COMMAND} {command}.", advice="Restart it.")
+
+    def _describe_active_config(self) -> Mapping[str, object]:
+        """Report the active configuration and checkouts, for comparison with new files."""
+        settings = self._node.settings
+        checkouts = summarize_checkouts(self._node.held_checkouts())
+        return {
+            "served": asdict(self.file_monitor.served),
+            "held": checkouts,
+            "key": settings.server_key and str(settings.server_key),
+            "config": settings.config and str(settings.config),
+            "port": self._port,
+        }
 
     async def sync_peers(self) -> None:
         """Keep the peers up to date until canceled. Does nothing on a standalone server."""
@@ -153,8 +160,7 @@ class AdminCommandHandler:
 
         Changes that would revoke seats or lock out clients are rejected unless ``force`` is set.
         The result lists the ``changes``, ``warnings`` and blocking (or overridden) ``problems``. A
-        ``preview`` neither applies nor raises anything; ``needs_force`` tells if forcing would
-        help.
+        ``preview`` neither applies nor raises anything; it reports ``needs_force`` instead.
         """
         node = self._node
         async with self._reread_lock:
@@ -164,25 +170,7 @@ class AdminCommandHandler:
                 impact = await self._assess_reread(self.file_monitor.plan, self.file_monitor.found)
                 denied = await self._denial_risks.predict_denials(files)
                 if preview:
-                    risk_alerts = self._denial_risks.detailed_alerts(
-                        denied, self.file_monitor.found.signers
-                    )
-                    risk_alerts += await self._check_restart(self.file_monitor.plan)
-                    risk_alerts += address_family_alerts(
-                        files.single_ip_version_rules, node.addresses
-                    )
-                    alerts = [
-                        *risk_alerts,
-                        *self.file_monitor.disk_alerts,
-                        *files.alerts_at(node.license_time_s()),
-                    ]
-                    return build_config_report(
-                        files,
-                        impact,
-                        alerts,
-                        self.file_monitor.plan.pending_restart,
-                        node.license_time_s(),
-                    )
+                    return await self._build_preview(files, impact, denied)
                 if impact.problems and not force:
                     raise ConfigError("\n".join(impact.problems), advice=FORCE_ADVICE)
                 self._license_lock.acquire(files.license, files.server)
@@ -195,13 +183,7 @@ class AdminCommandHandler:
                 raise ConfigError(
                     error.message, advice=f"{error.advice} {outcome}".strip()
                 ) from error
-            log.info("Reread %s", ", ".join(files.license_paths))
-            for change in impact.changes:
-                log.info("Changed: %s", change)
-            for problem in impact.problems:
-                log.warning("Forced: %s", problem)
-            for warning in impact.warnings if force else ():
-                log.warning("Forced: %s", warning)
+            _log_reread(files, impact, force=force)
             old_config = self.file_monitor.served
             self.file_monitor.on_applied(files, force=force)
             node.settings = files.settings
@@ -221,6 +203,23 @@ class AdminCommandHandler:
         alerts = [*risk_alerts, *node.alerts(), *await self._check_restart(self.file_monitor.plan)]
         return build_config_report(
             files, impact, alerts, self.file_monitor.plan.pending_restart, node.license_time_s()
+        )
+
+    async def _build_preview(
+        self, files: LoadedFiles, impact: ChangeImpact, denied: Mapping[str, PredictedDenial]
+    ) -> Mapping[str, object]:
+        """Build the report for a dry run of a reload, with all the warnings it would cause."""
+        node = self._node
+        monitor = self.file_monitor
+        alerts = [
+            *self._denial_risks.detailed_alerts(denied, monitor.found.signers),
+            *await self._check_restart(monitor.plan),
+            *address_family_alerts(files.single_ip_version_rules, node.addresses),
+            *monitor.disk_alerts,
+            *files.alerts_at(node.license_time_s()),
+        ]
+        return build_config_report(
+            files, impact, alerts, monitor.plan.pending_restart, node.license_time_s()
         )
 
     async def check(self, flags: Sequence[str], load: FileLoader) -> Mapping[str, object]:
@@ -334,6 +333,18 @@ class AdminCommandHandler:
             ["Recent usage is missing because the history cannot be written."] if is_behind else []
         )
         return {"rows": [], "missing": missing}
+
+
+def _log_reread(files: LoadedFiles, impact: ChangeImpact, *, force: bool) -> None:
+    """Log what a reload changed, and which problems and warnings ``--force`` overrode."""
+    log.info("Reread %s", ", ".join(files.license_paths))
+    for change in impact.changes:
+        log.info("Changed: %s", change)
+    for problem in impact.problems:
+        log.warning("Forced: %s", problem)
+    if force:
+        for warning in impact.warnings:
+            log.warning("Forced: %s", warning)
 
 
 def _find_similar_holders(

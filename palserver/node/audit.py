@@ -29,6 +29,7 @@ def with_audit_log(execute: CommandHandler, events: EventLog) -> CommandHandler:
         actor = arguments.pop("by", {})
         if command not in ADMIN_EVENT_KINDS or arguments.get("preview"):
             return await execute(command, arguments)
+        # The event log fills in the timestamp.
         event = AuditEvent(0, command, _sanitize(arguments.get("feature", "")), **actor)
         try:
             result = await execute(command, arguments)
@@ -52,7 +53,8 @@ def _build_success_events(
     if event.kind == "remove":
         detail = f"Freed by {format_user_host(event._asdict()) or 'the administrator'}{forced}."
         for checkout in result["removed"]:
-            user, host = checkout["holder"]["user"], checkout["holder"].get("host", "")
+            user = checkout["holder"]["user"]
+            host = checkout["holder"].get("host", "")
             yield event._replace(user=user, host=host, seats=checkout["count"], detail=detail)
     elif event.kind == "reread":
         sentences = [f"The files were reread{forced}.", *result["changes"]]

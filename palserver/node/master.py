@@ -221,12 +221,9 @@ class MasterRequestProcessor:
 
     async def _commit_batch(self) -> None:
         """Write the pending records to the store, then send the responses that depended on them."""
-        records, changes, events = (
-            self._pending_records,
-            self._pending_changes,
-            self._pending_events,
-        )
-        self._pending_records, self._pending_changes, self._pending_events = [], [], []
+        records, self._pending_records = self._pending_records, []
+        changes, self._pending_changes = self._pending_changes, []
+        events, self._pending_events = self._pending_events, []
         last_op = self.next_version.op - 1
         if records:
             await self._store.write(records)

@@ -184,7 +184,8 @@ class ServerNode:
 
     def set_suspension(self, reason: str) -> None:
         """Step down and stay out of elections until called again with an empty ``reason``."""
-        previous_reason, self.suspension_reason = self.suspension_reason, reason
+        previous_reason = self.suspension_reason
+        self.suspension_reason = reason
         if not reason:
             self._not_suspended.set()
         elif not previous_reason:
@@ -262,15 +263,15 @@ class ServerNode:
             master.handle_request(call.request, future)
         else:
             token = next(self._sequence)
-            call = replace(call, token=token, park_s=0.0 if self._is_stopping else call.park_s)
-            if rejection := self._long_polls.enqueue_or_reject(
-                call, self._master_hint(), clock.elapsed_s()
-            ):
+            max_wait_s = 0.0 if self._is_stopping else call.park_s
+            call = replace(call, token=token, park_s=max_wait_s)
+            hint = self._master_hint()
+            if rejection := self._long_polls.enqueue_or_reject(call, hint, clock.elapsed_s()):
                 future.set_result(rejection)
             else:
                 self._long_poll_futures[token] = future
                 # Add 2 ms, because timers can fire slightly before the deadline.
-                timer = loop.call_later(call.park_s + 0.002, self._on_store_change)
+                timer = loop.call_later(max_wait_s + 0.002, self._on_store_change)
                 future.add_done_callback(lambda _: self._discard_long_poll(token, timer))
         return future
 
@@ -322,9 +323,9 @@ class ServerNode:
             return "no_quorum"
         if not hint.master:
             return "electing"
-        return (
-            "standby" if self.store.view().is_ready and not self.suspension_reason else "starting"
-        )
+        if self.store.view().is_ready and not self.suspension_reason:
+            return "standby"
+        return "starting"
 
     def is_in_production(self) -> bool:
         """Whether this server is master or standby with its current SERVER lines."""
@@ -356,19 +357,16 @@ class ServerNode:
 
     def alerts(self) -> list[Alert]:
         """Collect the active alerts from all components, without duplicates."""
-        alerts = [
-            *self.store.view().alerts,
-            *self.clock_monitor.alerts(),
-            *([HISTORY_WRITE_ALERT] if self.history.is_failing else []),
-            *(
-                [EVENT_WRITE_ALERT]
-                if self.events.is_failing or self.events.error_suppressor.has_failed_recently
-                else []
-            ),
+        alerts = [*self.store.view().alerts, *self.clock_monitor.alerts()]
+        if self.history.is_failing:
+            alerts.append(HISTORY_WRITE_ALERT)
+        if self.events.is_failing or self.events.error_suppressor.has_failed_recently:
+            alerts.append(EVENT_WRITE_ALERT)
+        alerts += [
             *check_access_key_exposure(self.settings),
             *self.adaptive_ttl.alerts,
             *self.plaintext_clients.alerts(self.settings, is_master=bool(self.master)),
-            *(alert for alerts in self.alerts_by_source.values() for alert in alerts),
+            *(alert for group in self.alerts_by_source.values() for alert in group),
             *self.files.alerts_at(self.license_time_s()),
             *address_family_alerts(self.files.single_ip_version_rules, self.addresses),
         ]
@@ -390,7 +388,7 @@ class ServerNode:
         master = self.files.role if self.master else self._master_hint().master
         # The servers that take precedence over this one, to prevent split-brain.
         yields_to = [*self.yields_to, *(() if self.master else view.yields_to)]
-        return {
+        status: dict[str, object] = {
             "state": self.state(),
             "quorum": self._master_hint().quorum,
             "master": master.value if master else None,
@@ -406,10 +404,14 @@ class ServerNode:
             "configuration": digests_by_part(self.digests),
             "hears": [role.value for role in view.reachable_peers],
             "warnings": [asdict(alert) for alert in self.alerts()],
-            **({"advice": list(view.advice)} if view.advice else {}),
-            **({"gives_way_to": yields_to} if yields_to else {}),
-            **({} if self.files.license.is_triad else {"hostid": self.files.server.hostid}),
         }
+        if view.advice:
+            status["advice"] = list(view.advice)
+        if yields_to:
+            status["gives_way_to"] = yields_to
+        if not self.files.license.is_triad:
+            status["hostid"] = self.files.server.hostid
+        return status
 
     def _record_usage(self, changes: Sequence[Change], events: Sequence[UsageEvent]) -> None:
         """Record committed seat changes and events in the usage history, logs and metrics.
@@ -469,12 +471,13 @@ class ServerNode:
         monitor.update(clock.wall_s(), clock.elapsed_s())
         self.config = with_clock_state(self.config, monitor)
         self.history.sync_clock()
-        if abs(step_s := monitor.local.wall_s - before.wall_s) > CLOCK_JUMP_THRESHOLD_S:
+        step_s = monitor.local.wall_s - before.wall_s
+        trusted_step_s = monitor.local.trusted_s - before.trusted_s
+        has_jumped = abs(step_s) > CLOCK_JUMP_THRESHOLD_S
+        if has_jumped:
             log.warning("The system clock jumped by %+.0f seconds.", step_s)
-        if (
-            abs(step_s) > CLOCK_JUMP_THRESHOLD_S
-            or abs(monitor.local.trusted_s - before.trusted_s) > CLOCK_JUMP_THRESHOLD_S
-        ):
+        if has_jumped or abs(trusted_step_s) > CLOCK_JUMP_THRESHOLD_S:
+            # Force a history update, which also saves the clock state for the next run.
             self._history_updated_at = LONG_AGO
 
     def update_history(self, *, final: bool = False) -> None:
@@ -489,9 +492,9 @@ class ServerNode:
     def _log_alerts(self) -> None:
         """Log each alert when it appears and daily after that, and log when a kind has cleared."""
         alerts = {_deduplication_key(alert): alert for alert in self.alerts()}
-        for kind in sorted(
-            {kind for kind, _ in self._alert_logged_at} - {kind for kind, _ in alerts}
-        ):
+        logged_kinds = {kind for kind, _ in self._alert_logged_at}
+        active_kinds = {kind for kind, _ in alerts}
+        for kind in sorted(logged_kinds - active_kinds):
             log.info("The %s warnings have cleared.", kind)
         self._alert_logged_at = {key: self._alert_logged_at.get(key, LONG_AGO) for key in alerts}
         for key, alert in alerts.items():

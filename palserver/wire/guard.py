@@ -146,7 +146,7 @@ class ResponseSigner:
         Only successful borrow requests and requests with a Nonce header get a signature. The
         license is added to the body unless the client already has it.
         """
-        (method, path, request_body) = request
+        method, path, request_body = request
         request_headers = dict(headers)
         if path.startswith(BORROWS_PATH) and response.status in (200, 201):
             # The client stores this response as offline proof, so always include the license.
@@ -160,12 +160,15 @@ class ResponseSigner:
         else:
             return response
         if self._license_digest not in request_headers.get(b"known-license", b""):
-            # Replace the JSON object's closing brace to append the field without re-encoding.
-            body = response.body[:-1] + self._license_suffix
-            length = b"content-length", b"%d" % len(body)
-            new_headers = [length if each[0] == length[0] else each for each in response.headers]
-            response = Reply(status=response.status, headers=tuple(new_headers), body=body)
+            response = self._attach_license(response)
         return self._add_signature(subject, self._license_digest, response)
+
+    def _attach_license(self, response: Reply) -> Reply:
+        # Replace the JSON object's closing brace to append the field without re-encoding.
+        body = response.body[:-1] + self._license_suffix
+        length = b"content-length", b"%d" % len(body)
+        headers = [length if pair[0] == b"content-length" else pair for pair in response.headers]
+        return Reply(status=response.status, headers=tuple(headers), body=body)
 
     def _add_signature(self, subject: bytes, digest: bytes, response: Reply) -> Reply:
         preamble = b"palclient answer 1\n%b\n%d\n%b\n" % (subject, response.status, digest)

@@ -52,7 +52,7 @@ class ConfigChangeMonitor:
         if self._recorded_config is None and node.state() in {"master", "standby"}:
             rules_changed = self._assess_startup_changes(config)
         elif self._recorded_config is not None and self._recorded_config is not config:
-            self._record(None, config)
+            self._record(config)
         config = self._with_bound_address(config)
         alerts = self._history.alerts(
             self._previous_run, config, node.settings, self._node.license_time_s()
@@ -76,11 +76,10 @@ class ConfigChangeMonitor:
         if force:
             self._history.unconfirmed = []
             self._previous_run = None
-            self._record(None, config)
+            self._record(config)
         elif self._recorded_config is not None:
-            self._record(
-                ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s()), config
-            )
+            baseline = ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s())
+            self._record(config, baseline)
         elif self._previous_run is None:
             # The server is still starting, so leave the comparison to the startup check.
             self._previous_run = ConfigSnapshot(
@@ -100,11 +99,12 @@ class ConfigChangeMonitor:
         """
         previous, self._previous_run = self._previous_run, None
         if previous is None:
-            self._record(None, config)
+            self._record(config)
             return False
         # Include the checkouts from the last shutdown, which the change may already have revoked.
-        held = {entry[:2]: entry for entry in (*previous.usage.held, *self._current_usage().held)}
-        previous = previous._replace(usage=previous.usage._replace(held=[*held.values()]))
+        checkouts = (*previous.usage.held, *self._current_usage().held)
+        unique = {(entry.feature, entry.version): entry for entry in checkouts}
+        previous = previous._replace(usage=previous.usage._replace(held=list(unique.values())))
         impact = assess_change(
             previous.config,
             config,
@@ -116,10 +116,10 @@ class ConfigChangeMonitor:
             log.info("Changed since the last run: %s", change)
         for problem in impact.problems:
             log.warning("A reread would have rejected this change: %s", problem)
-        self._record(previous, config)
+        self._record(config, previous)
         return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
 
-    def _record(self, previous: ConfigSnapshot | None, config: ConfigSummary) -> None:
+    def _record(self, config: ConfigSummary, previous: ConfigSnapshot | None = None) -> None:
         self._recorded_config = config
         self._history.record(
             previous, self._with_bound_address(config), ClientUsage(), self._node.license_time_s()

@@ -129,21 +129,30 @@ class ConfigFileMonitor:
             raise
         self._retry_at = NEVER
         self.disk_alerts = self._collect_alerts(self.plan)
-        usage = ClientUsage(assume_all_in_use(self.served))
-        wall_s = self._node.license_time_s()
-        changes, problems, *_ = assess_change(
-            self.served, self.found, usage, PreviousServerGroups(), wall_s
-        )
-        if reduced := list_reduced_features(self.served, self.found, wall_s):
-            problems.append(f"They provide fewer seats for {abbreviate_names(reduced)}.")
-        causes = [strip_directories(problem, node.settings) for problem in problems[:1]]
-        unapplied = ", ".join([*["the files"] * bool(changes), *self.plan.live_changes])
-        self._publish_alerts(
-            [*self.disk_alerts, *map(_unsafe_restart_alert, causes)], "" if problems else unapplied
-        )
+        self._warn_about_changes()
         if files.load_error:
             raise files.load_error
         return files
+
+    def _warn_about_changes(self) -> None:
+        """Publish alerts about how the files on disk differ from the active configuration.
+
+        A restart could happen at any time, so assume that every feature is in use.
+        """
+        usage = ClientUsage(assume_all_in_use(self.served))
+        wall_s = self._node.license_time_s()
+        impact = assess_change(self.served, self.found, usage, PreviousServerGroups(), wall_s)
+        problems = impact.problems
+        if reduced := list_reduced_features(self.served, self.found, wall_s):
+            problems.append(f"They provide fewer seats for {abbreviate_names(reduced)}.")
+        if problems:
+            # Clients can read alerts, so hide the server's paths.
+            cause = strip_directories(problems[0], self._node.settings)
+            self._publish_alerts([*self.disk_alerts, _unsafe_restart_alert(cause)])
+        else:
+            unapplied = ["the files"] if impact.changes else []
+            unapplied.extend(self.plan.live_changes)
+            self._publish_alerts(list(self.disk_alerts), ", ".join(unapplied))
 
     async def dry_run(
         self, flags: Sequence[str], loader: FileLoader
@@ -163,8 +172,8 @@ class ConfigFileMonitor:
         if config != self._node.settings.config:
             text = (
                 f"The running server does not use {config}, and will not after a restart. Pass"
-                " this file with --config when starting the server or running `palserver service"
-                " --install`."
+                " this file with --config when starting the server or running"
+                " `palserver service --install`."
             )
             alerts.append(Alert(kind="flags", text=text))
         return plan, summary, alerts
@@ -194,7 +203,8 @@ class ConfigFileMonitor:
         settings = plan.after_restart.settings
         try:
             host, _ = get_listen_endpoint(plan.after_restart.server, settings.listen)
-            if host != self._startup_endpoint[0]:
+            current_host, _ = self._startup_endpoint
+            if host != current_host:
                 resolve_listen_addresses(plan.after_restart.server, settings.listen)
         except ConfigError as error:
             if settings.config and settings.listen and "listen" in plan.pending_restart:

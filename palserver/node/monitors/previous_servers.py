@@ -66,7 +66,7 @@ class PreviousServerMonitor:
         self._last_seen_at = clock.elapsed_s()
         self._statuses: Sequence[ServerStatus] = ()
         self.memory = ServerHistory()
-        # By address, the run of each server for which this one has already raised its term.
+        # The server instances whose election term this server has already exceeded, by address.
         self._superseded_incarnations: dict[str, int] = {}
         self.first_probe_done = asyncio.Event()
         self._save_history(history)
@@ -105,32 +105,42 @@ class PreviousServerMonitor:
     def on_reread(self, files: LoadedFiles, *, force: bool) -> list[str]:
         """Update split-brain protection after a config reload, and return any warnings.
 
-        With ``force``, the administrator asserts that the other running servers are licensed
-        separately. This dismisses the warnings about them and stops waiting for them, except for
-        members of a cluster whose license lists this server.
+        A new license may list different servers, in which case the old ones must be monitored.
+        ``force`` overrides the conflicts with any that are still running.
         """
         history = self._history_with_files(files)
         if history.lines != self.memory.lines:
-            self._last_seen_at = clock.elapsed_s()
-        warnings = []
+            self._last_seen_at = clock.elapsed_s()  # Resume frequent probing.
+        warnings: list[str] = []
         if force:
-            for server in self._gate.previous_servers.competing:
-                log.warning("Forced: dismissed the warning about %s.", server.node)
-                history = replace(history, dismissed=history.dismissed | {server.address})
-        if force and (blockers := self._gate.blocked_by):
-            independent = [
-                server for server in blockers if not is_in_triad_with_local_server(history, server)
-            ]
-            for server in independent:
-                log.warning("Forced: treating %s as a separately licensed server.", server.node)
-            history = history.without_servers([server.address for server in independent])
-            if len(independent) < len(blockers):
-                log.warning("%s", FORCE_IGNORED)
-                warnings.append(FORCE_IGNORED)
+            history, warnings = self._override_conflicts(history)
         self._save_history(history)
         if self.first_probe_done.is_set():
             self._handle_statuses(self._statuses)
         return warnings
+
+    def _override_conflicts(self, history: ServerHistory) -> tuple[ServerHistory, list[str]]:
+        """Apply ``--force``: treat the conflicting servers as separately licensed.
+
+        This dismisses the warnings about them and stops waiting for them, except for members of a
+        cluster whose license lists this server. Returns the new history and any warnings.
+        """
+        for server in self._gate.previous_servers.competing:
+            log.warning("Forced: dismissed the warning about %s.", server.node)
+            history = replace(history, dismissed=history.dismissed | {server.address})
+        blockers = self._gate.blocked_by
+        if not blockers:
+            return history, []
+        independent = [
+            server for server in blockers if not is_in_triad_with_local_server(history, server)
+        ]
+        for server in independent:
+            log.warning("Forced: treating %s as a separately licensed server.", server.node)
+        history = history.without_servers([server.address for server in independent])
+        if len(independent) < len(blockers):
+            log.warning("%s", FORCE_IGNORED)
+            return history, [FORCE_IGNORED]
+        return history, []
 
     def _history_with_files(self, files: LoadedFiles) -> ServerHistory:
         lines = list_server_identities(files.license.servers, files.server)
@@ -167,25 +177,32 @@ class PreviousServerMonitor:
         local = self._local_status(node.files)
         history = self._gate.update(local, self.memory, self._statuses, clock.elapsed_s())
         groups = self._gate.previous_servers
-        running = groups.running
-        history = history.with_last_seen([server.address for server in running], clock.wall_s())
-        # Track their highest plausible election term, because clients reject a lower one.
-        newer = [server for server in running if history.term < server.term <= 2 * MAX_CLOCK_TERM]
-        self._save_history(
-            replace(history, term=max([history.term, *(server.term for server in newer)]))
-        )
-        for server in newer:
-            self._advance_term_past(server)
-        if running:
-            self._last_seen_at = clock.elapsed_s()
+        self._record_running_servers(history, groups.running)
         reason = format_blocked_reason(self._gate.blocked_by)
         texts = [reason] if reason else []
-        if running and not reason:
+        if groups.running and not reason:
             config = ConfigSummary.from_files(node.files)
             texts = assess_change(None, config, ClientUsage(), groups, clock.wall_s()).warnings
         node.alerts_by_source["former"] = [Alert(kind="triad", text=text) for text in texts]
         node.set_suspension(reason)
         self.first_probe_done.set()
+
+    def _record_running_servers(
+        self, history: ServerHistory, running: Sequence[ServerStatus]
+    ) -> None:
+        """Save when these previous servers were last seen, and their highest election term.
+
+        This server must exceed that term, or clients that switch over would reject it as stale.
+        """
+        history = history.with_last_seen([server.address for server in running], clock.wall_s())
+        max_plausible_term = 2 * MAX_CLOCK_TERM
+        newer = [server for server in running if history.term < server.term <= max_plausible_term]
+        highest_term = max((server.term for server in newer), default=history.term)
+        self._save_history(replace(history, term=highest_term))
+        for server in newer:
+            self._advance_term_past(server)
+        if running:
+            self._last_seen_at = clock.elapsed_s()
 
     def _advance_term_past(self, other: ServerStatus) -> None:
         """Make a standalone master step down and start a higher term than ``other``, if needed.
@@ -222,11 +239,14 @@ def ask_before_start(
     """
     history = recall_servers(state_dir, files, clock.wall_s())
     statuses = asyncio.run(_probe_previous_servers(history, files))
-    if is_running and (local_addresses := read_server_history(state_dir).own_addresses[-1:]):
-        statuses = [server for server in statuses if server.address not in local_addresses]
-    elif is_running:
-        # Releases up to 0.5.0 did not save their address, so ignore all standalone servers.
-        statuses = [server for server in statuses if len(server.triad) > 1]
+    if is_running:
+        local_addresses = read_server_history(state_dir).own_addresses
+        if local_addresses:
+            current_address = local_addresses[-1]
+            statuses = [server for server in statuses if server.address != current_address]
+        else:
+            # Releases up to 0.5.0 did not save their address, so ignore all standalone servers.
+            statuses = [server for server in statuses if len(server.triad) > 1]
     return classify_previous_servers(_status_from_files(files), history, statuses)
 
 

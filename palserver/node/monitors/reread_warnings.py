@@ -96,18 +96,16 @@ class DenialRiskMonitor:
         ``force`` instead dismisses the warnings and accepts the license's signing keys. Call
         `refresh` afterward.
         """
-        if force or self._has_checkouts():
-            # A full pool needs no persistent warning: the command's output already reports it, and
-            # it resolves itself as seats are checked in.
-            persistent = {
-                checkout_id: denial
-                for checkout_id, denial in denied.items()
-                if denial.reason != "seats-taken"
-            }
-            self._set_predicted_denials({} if force else persistent)
         if force:
+            self._set_predicted_denials({})
             # Include the keys of license renewals that have not started yet.
             self._confirm_signers(signers_by_feature(files.sources.merged_license))
+        elif self._has_checkouts():
+            # A full pool needs no persistent warning: the command's output already reports it, and
+            # it resolves itself as seats are checked in.
+            self._set_predicted_denials(
+                {key: denial for key, denial in denied.items() if denial.reason != "seats-taken"}
+            )
 
     def schedule_full_recheck(self) -> None:
         """Mark all checkouts for `recheck_pending`, after a restart with changed files."""
@@ -127,32 +125,31 @@ class DenialRiskMonitor:
         ``signers`` maps each active feature to the public keys that signed it.
         """
         if self._predicted_denials:
-            held = {require_grant(seat).id for seat in self._node.held_checkouts()}
-            # Recheck later if the seat table may not be loaded, or a full pool may have room again.
-            pool_was_full = any(
-                denial.reason == "seats-taken" for denial in self._predicted_denials.values()
-            )
-            if not held or (pool_was_full and len(held) < self._last_checkout_count):
-                self._ids_to_recheck.update(self._predicted_denials)
-            self._last_checkout_count = len(held)
-            self._predicted_denials = {
-                checkout_id: denial
-                for checkout_id, denial in self._predicted_denials.items()
-                if checkout_id in held
-            }
+            self._drop_released_checkouts()
         # Trust on first use: no application can depend on the key of a new or unsigned feature.
         self._confirm_signers(
-            {
-                feature: keys
-                for feature, keys in signers.items()
-                if not all(self._confirmed_signers.get(feature, [""]))
-            }
+            {name: keys for name, keys in signers.items() if not self._has_confirmed_keys(name)}
         )
         alerts = [
             *_denial_alerts(self._predicted_denials, show_holders=False),
             *signer_alerts(self._confirmed_signers, signers),
         ]
         self._node.alerts_by_source["reread"] = alerts
+
+    def _drop_released_checkouts(self) -> None:
+        """Stop warning about checkouts that no longer hold seats."""
+        denials = self._predicted_denials
+        held_ids = {require_grant(seat).id for seat in self._node.held_checkouts()}
+        pool_was_full = any(denial.reason == "seats-taken" for denial in denials.values())
+        may_have_room = pool_was_full and len(held_ids) < self._last_checkout_count
+        # Recheck later if the seat table may not be loaded yet, or if seats have been freed.
+        if not held_ids or may_have_room:
+            self._ids_to_recheck.update(denials)
+        self._last_checkout_count = len(held_ids)
+        self._predicted_denials = {key: denials[key] for key in denials if key in held_ids}
+
+    def _has_confirmed_keys(self, feature: str) -> bool:
+        return feature in self._confirmed_signers and all(self._confirmed_signers[feature])
 
     def _has_checkouts(self) -> bool:
         """Whether any checkouts are known. None are while the table is still being loaded."""
@@ -190,10 +187,14 @@ def read_confirmed(state_dir: Path) -> dict[str, list[str]]:
 
 def signer_alerts(confirmed: Signers, signers: Signers) -> Iterator[Alert]:
     """Yield an alert if any feature is now signed with a key that is not ``confirmed``."""
+    # An empty key stands for an unsigned line. Such features have no key to compare with.
     known = {feature: keys for feature, keys in confirmed.items() if all(keys)}
-    if changed := [
-        feature for feature, keys in signers.items() if not {*keys} <= {*known.get(feature, keys)}
-    ]:
+    changed = [
+        feature
+        for feature, keys in signers.items()
+        if feature in known and not set(keys).issubset(known[feature])
+    ]
+    if changed:
         text = (
             f"The license for {abbreviate_names(changed)} is no longer signed with the same"
             " publisher key. Applications that trust only the old key cannot check out seats. Ask"
@@ -214,14 +215,13 @@ def _denial_alerts(denied: Mapping[str, PredictedDenial], *, show_holders: bool)
         count = f"{len(denials)} current holder{'s' * (len(denials) != 1)} of {feature}"
         text = f"{count} would be denied at the next checkout"
         if show_holders:
-            holders = [each.request.holder for each in denials]
+            holders = [denial.request.holder for denial in denials]
             names = [
-                escape_as_word(f"{each.get('user', '')}@{each.get('host', '')}") for each in holders
+                escape_as_word(f"{holder.get('user', '')}@{holder.get('host', '')}")
+                for holder in holders
             ]
             text += f": {abbreviate_names(names)}. They keep their current seats."
             text = escape_unprintable(f"{text} {names[0]} would see: {denials[0].detail}")
         else:
-            text += (
-                f". Run `palserver check` to see who is affected by the new files. {DISMISS_ADVICE}"
-            )
+            text += f" under the new files. Run `palserver check` to list them. {DISMISS_ADVICE}"
         yield Alert(kind="options", text=text)

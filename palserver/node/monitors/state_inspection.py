@@ -64,7 +64,7 @@ def recall_servers(state_dir: Path, files: LoadedFiles, wall_s: float) -> Server
     joined_triad = was_standalone and triad_meta
     left_triad = len(stored.lines) > 1 and not triad_meta and _read_standalone_cluster_id(state_dir)
     if left_triad and [stored.lines[0].address] == [server.address for server in servers]:
-        history = history.with_waits_cleared()
+        history = history.with_waits_cleared()  # It has already served alone at this address.
     elif joined_triad or not stored.lines:
         history = _add_inferred_servers(history, state_dir, triad_meta, wall_s)
         if _table_matches_license(triad_meta, files):
@@ -139,31 +139,32 @@ def _add_inferred_servers(
     These are later probed, to make sure that they have stopped granting the same seats.
     """
     log = _read_log(state_dir)
-    predecessors = set[str]()
     old_peers = set[str]()
     if triad_meta:
         predecessors = _guess_triad_addresses(state_dir, triad_meta, log)
     else:
         # A standalone server may have been moved, so check the last address that it logged.
-        for host, port in zip(
-            _find_logged_hosts(log)[-1:], _find_logged_ports(log)[-1:], strict=False
-        ):
-            predecessors.add(format_server_name((host.lower(), int(port))))
+        predecessors = _find_last_logged_address(log)
         # It may also have left a cluster earlier. Those peers may have their own licenses by now,
         # so they matter only if they still run as a cluster.
-        old_peers = _guess_triad_addresses(
-            state_dir, _read_triad_metadata(state_dir / f"{SEATS_FILE}.old"), log
-        )
-    previous = [
-        address
-        for address in sorted(predecessors | old_peers)
-        if not _is_in_current_license(address, history)
-    ]
+        old_meta = _read_triad_metadata(state_dir / f"{SEATS_FILE}.old")
+        old_peers = _guess_triad_addresses(state_dir, old_meta, log)
+    candidates = sorted(predecessors | old_peers)
+    previous = [address for address in candidates if not _is_in_current_license(address, history)]
     return replace(
         history,
         former={**dict.fromkeys(previous, wall_s), **history.former},
         only_as_triad=tuple(address for address in previous if address not in predecessors),
     ).with_awaited(predecessors)
+
+
+def _find_last_logged_address(log: str) -> set[str]:
+    """Return this server's most recently logged ``port@host``, or an empty set."""
+    hosts = _find_logged_hosts(log)
+    ports = _find_logged_ports(log)
+    if not hosts or not ports:
+        return set()
+    return {format_server_name((hosts[-1].lower(), int(ports[-1])))}
 
 
 def _is_in_current_license(address: str, history: ServerHistory) -> bool:
@@ -178,29 +179,38 @@ def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str
     Old releases did not save them, so every host found in the seat table metadata, etcd config or
     log is combined with every known port. Wrong guesses are harmless.
     """
-    hosts = set[str]()
-    ports = set[int]()
+    hosts, ports = _extract_hosts_and_ports(triad_meta)
+    # The two peers appear only in the etcd config and the log if they were never master.
     with suppress(*_READ_ERRORS):
-        for server in triad_meta["servers"]:
-            # Each entry is port@hostid, or port@host if the servers share a host ID.
-            port, _, machine = unquote(server.rstrip("+")).partition("@")
-            ports.add(int(port))
-            if not _match_hostid(host := machine.removeprefix("hostname=")):
-                hosts.add(host)
-        masters = sorted(triad_meta["masters"].values(), key=lambda each: each[1] or float("inf"))
-        hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
-    # Peers that were never master appear only in the etcd config and the log.
-    with suppress(*_READ_ERRORS):
-        members = read_json(state_dir / MANAGED_ETCD_DIR / "etcd.yaml")["initial-cluster"].split(
-            ","
-        )
-        hosts.update(urlsplit(each.partition("=")[2]).hostname or "" for each in members)
-    hosts.update([*dict.fromkeys(reversed(_find_logged_peers(log)))][:2])
+        etcd_config = read_json(state_dir / MANAGED_ETCD_DIR / "etcd.yaml")
+        for member in etcd_config["initial-cluster"].split(","):
+            _, _, url = member.partition("=")
+            hosts.add(urlsplit(url).hostname or "")
+    peers_newest_first = list(dict.fromkeys(reversed(_find_logged_peers(log))))
+    hosts.update(peers_newest_first[:2])
     return {
         format_server_name((host.strip("[]").lower(), port))
         for host in hosts - {""}
         for port in ports
     }
+
+
+def _extract_hosts_and_ports(triad_meta: dict[str, Any]) -> tuple[set[str], set[int]]:
+    """Collect the server hosts and ports in a cluster's stored metadata, on a best-effort basis."""
+    hosts = set[str]()
+    ports = set[int]()
+    with suppress(*_READ_ERRORS):
+        for server in triad_meta["servers"]:
+            # Each entry is port@hostid, or port@host if the servers share a hardware ID.
+            port, _, machine = unquote(server.rstrip("+")).partition("@")
+            ports.add(int(port))
+            host = machine.removeprefix("hostname=")
+            if not _match_hostid(host):
+                hosts.add(host)
+        # Add the last three masters. Entries are (port@host, end time); the current one has no end.
+        masters = sorted(triad_meta["masters"].values(), key=lambda entry: entry[1] or float("inf"))
+        hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
+    return hosts, ports
 
 
 def _read_triad_metadata(path: Path) -> dict[str, Any]:

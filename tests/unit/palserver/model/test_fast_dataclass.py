@@ -16,4 +16,4 @@ def test_a_value_is_determined_by_all_its_members() -> None:
         None,
     ]
     assert value not in others
-    assert repr(value) == "DeadId(id='a', version=Version(term=1, op=2))"
+    assert repr(value) == "CheckoutTombstone(id='a', version=RecordVersion(term=1, op=2))"

@@ -34,7 +34,7 @@ GRANT = SeatGrant(
 
 def free_of(made, total=3):
     """Return the free seats of a pool of this size."""
-    return list(made.free("RISK", range(total)))
+    return list(made.free_indexes("RISK", range(total)))
 
 
 def table(*records: Record) -> SeatTable:
@@ -82,7 +82,7 @@ def test_every_record_is_the_same_after_json(record: Record) -> None:
 )
 def test_an_invalid_record_is_a_value_error(spoilt: object) -> None:
     """Altered state is refused, and not corrected."""
-    with pytest.raises(ValueError, match=r"record of the seat table"):
+    with pytest.raises(ValueError, match=r"seat table record"):
         record_from_json(spoilt)
 
 

@@ -44,7 +44,7 @@ def renewed_for(site, *ids):
         (4_000 * 0.002, 120, False, 0, ""),
         (CAMPUS_S, 120, False, 360, ""),
         (74, 120, False, 600, ""),  # the limit that capacity.md states
-        (75, 120, False, 600, "A ttl of 600 s is too short"),
+        (75, 120, False, 600, "A TTL of 600 s is too short"),
         (CAMPUS_S, 700, False, 0, ""),
         (0, 1, True, 0, ""),
         (CAMPUS_S, 120, True, 0, "Remove --ttl, or set it to 360."),

@@ -173,7 +173,7 @@ def test_renewals_and_returns_name_up_to_a_thousand_ids() -> None:
     ids = tuple(str(uuid.UUID(int=number)) for number in range(1_000))
     assert read("POST", "/v1/renewals", {"ids": ids}).request == Renew(ids=ids)
     assert read("POST", "/v1/returns", {"ids": ids}).request == Return(ids=ids)
-    assert "1001 ids" in str(refusal("POST", "/v1/renewals", {"ids": [*ids, ID]}))
+    assert "1001 IDs" in str(refusal("POST", "/v1/renewals", {"ids": [*ids, ID]}))
 
 
 def test_a_delete_is_a_return_of_one() -> None:
