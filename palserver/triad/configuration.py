@@ -48,7 +48,8 @@ DEFAULT_LEASE_S = DEFAULT_HEARTBEAT_TIMEOUT_S
 MAX_ETCD_TIMEOUT_S = 10
 
 _match_url = re.compile(
-    r"https?://(?:\[[0-9a-f:.]+\]|[\w-]+(?:\.[\w-]+)*\.?):(\d{1,5})", re.ASCII | re.IGNORECASE
+    r"https?://(?:\[[0-9a-f:.]+\]|[\w-]+(?:\.[\w-]+)*\.?):(?P<port>\d{1,5})",
+    re.ASCII | re.IGNORECASE,
 ).fullmatch
 
 log = logging.getLogger("palserver")
@@ -93,13 +94,14 @@ def build_server_info(files: LoadedFiles, name: str = "", digests: str = "") -> 
     detect a mismatch.
     """
     lines = files.license.servers
-    servers = list_server_ids(lines)
-    by_host = sorted(zip([(e.host.lower(), e.port or 0) for e in lines], servers, strict=True))
+    server_ids = list_server_ids(lines)
+    addresses = [(line.host.lower(), line.port or 0) for line in lines]
+    sorted_by_address = sorted(zip(addresses, server_ids, strict=True))
     return PublishedServerInfo(
-        server=servers[lines.index(files.server)],
+        server=server_ids[lines.index(files.server)],
         name=name,
-        servers=servers,
-        alphabetical=[server for _, server in by_host],
+        servers=server_ids,
+        alphabetical=[server_id for _, server_id in sorted_by_address],
         primary_is_master=files.license.primary_is_master,
         digests=digests,
     )
@@ -125,37 +127,40 @@ def with_etcd_files(files: LoadedFiles) -> LoadedFiles:
     if settings.with_etcd:
         find_etcd(settings.etcd_program)
         files = replace(files, etcd_keys=_find_server_keys(settings, files))
-        own, members = find_etcd_members(settings, files)
-        # A machine is known by its key. Without keys, each change of a host needs a restart.
-        hosts = {
-            e.public_key: {m.url() for m in members if m.public_key == e.public_key}
-            for e in members
-        }
-        files = replace(
-            files,
-            etcd_member={
-                **hosts,
-                "election_ms": election_timeout_ms(etcd_lease_ttl_s(files.license)),
-            },
-        )
-        if credentials := derive_credentials(files, own):
-            return replace(
-                files,
-                etcd_tls=_make_reloadable(_build_tls_context(credentials)),
-                implicit_paths=(
-                    *files.implicit_paths,
-                    *map(str, _default_certificate_paths(settings, files)),
-                ),
-            )
+        local_member, members = find_etcd_members(settings, files)
+        files = replace(files, etcd_member=_summarize_member_config(members, files.license))
+        # Certificates derived from the server key replace the certificate files.
+        if credentials := derive_credentials(files, local_member):
+            context = _make_reloadable(_build_tls_context(credentials))
+            paths = (*files.implicit_paths, *map(str, _default_certificate_paths(settings, files)))
+            return replace(files, etcd_tls=context, implicit_paths=paths)
     if all(map(_is_plain_http, _list_etcd_urls(settings, files))):
         return files
+    return _with_certificate_files(settings, files)
+
+
+def _with_certificate_files(settings: Settings, files: LoadedFiles) -> LoadedFiles:
+    """Return a copy of ``files`` with an etcd TLS context loaded from certificate files."""
     ca, cert, key = _find_client_tls_files(settings, files)
     context = _make_reloadable(load_client_tls(ca, cert, key))
     chains = {"etcd": summarize_chain(read_chain(cert))} if cert else {}
-    paths = (*files.implicit_paths, *(str(each) for each in (ca, cert) if each))
+    paths = (*files.implicit_paths, *(str(path) for path in (ca, cert) if path))
     return replace(
         files, etcd_tls=context, certificates={**files.certificates, **chains}, implicit_paths=paths
     )
+
+
+def _summarize_member_config(
+    members: list[EtcdMember], license_file: LicenseFile
+) -> dict[str, object]:
+    """Return the managed etcd's settings that cannot change without a restart.
+
+    Machines are identified by public key. Without keys, any change of host requires a restart.
+    """
+    urls_by_key: dict[str, set[str]] = {}
+    for member in members:
+        urls_by_key.setdefault(member.public_key, set()).add(member.url())
+    return {**urls_by_key, "election_ms": election_timeout_ms(etcd_lease_ttl_s(license_file))}
 
 
 def _make_reloadable(current: ssl.SSLContext) -> ReloadableSSLContext:
@@ -214,7 +219,7 @@ def _is_plain_http(url: str) -> bool:
 def find_etcd_members(
     settings: Settings, files: LoadedFiles
 ) -> tuple[EtcdMember, list[EtcdMember]]:
-    """Return the local etcd member and all three, one per SERVER line. Raises ConfigError."""
+    """Return (local member, all members) of etcd, one per licensed server. Raises ConfigError."""
     lines = files.license.servers
     members = build_members([line.host for line in lines], settings.etcd_port or DEFAULT_PORT)
     if files.etcd_keys:
@@ -257,15 +262,16 @@ def _list_etcd_urls(settings: Settings, files: LoadedFiles) -> list[str]:
     Raises ConfigError for a malformed URL, or an HTTP URL combined with TLS settings.
     """
     if settings.with_etcd:
-        return [each.url() for each in find_etcd_members(settings, files)[1]]
-    urls = list(
-        dict.fromkeys(each.strip().rstrip("/") for each in (settings.etcd or "").split(","))
-    )
+        _, members = find_etcd_members(settings, files)
+        return [member.url() for member in members]
+    configured = (settings.etcd or "").split(",")
+    urls = list(dict.fromkeys(url.strip().rstrip("/") for url in configured))
     for url in urls:
         match = _match_url(url)
-        if not (match and 0 < int(match[1]) < 2**16):
+        if not (match and 0 < int(match["port"]) < 2**16):
+            without_credentials = url.rpartition("@")[2]
             raise ConfigError(
-                f"--etcd: {url.rpartition('@')[2]!r} is not a valid etcd member URL.",
+                f"--etcd: {without_credentials!r} is not a valid etcd member URL.",
                 advice="Use the format https://lic1:2379,https://lic2:2379,https://lic3:2379",
             )
     http_urls = list(filter(_is_plain_http, urls))
@@ -287,10 +293,9 @@ def create_etcd_client(settings: Settings, files: LoadedFiles) -> EtcdClient:
         log.warning(
             "etcd is used without TLS. Anyone who can connect to it can view and release seats."
         )
+    local_host = get_server_host(files.server).lower()
     return EtcdClient(
-        sorted(
-            urls, key=lambda url: urlsplit(url).hostname != get_server_host(files.server).lower()
-        ),
+        sorted(urls, key=lambda url: urlsplit(url).hostname != local_host),
         settings.etcd_prefix.rstrip("/") + "/" if settings.etcd_prefix else None,
         timeout_s=min(MAX_ETCD_TIMEOUT_S, etcd_lease_ttl_s(files.license)),
         tls=files.etcd_tls,

@@ -30,12 +30,9 @@ async def publish_local_health(store: EtcdStore, report: ServerHealth) -> None:
     value = json.dumps({"health": report.health, "warnings": warnings}).encode()
     entry = session.entries.get(key)
     is_unchanged = entry is not None and (entry.value, entry.lease) == (value, session.lease_id)
-    if (
-        session.lease_id
-        and store.view().quorum
-        and not (is_unchanged or session.has_duplicate_server)
-    ):
-        # The store warns of a failing etcd, and the next call tries again.
+    can_publish = session.lease_id and store.view().quorum and not session.has_duplicate_server
+    if can_publish and not is_unchanged:
+        # The caller retries every second, and etcd failures are reported elsewhere.
         with suppress(EtcdError):
             await store.etcd.transact([store.etcd.put_op(key, value, session.lease_id)])
 
@@ -45,8 +42,10 @@ def read_peer_health(store: EtcdStore) -> dict[str, ServerHealth]:
 
     The result is empty without a quorum.
     """
+    if not store.view().quorum:
+        return {}
     health_by_name = {}
-    for peer in store.cluster.peers if store.view().quorum else ():
+    for peer in store.cluster.peers:
         if entry := store.session.entries.get(HEALTH_PREFIX + peer.server):
             with suppress(ValueError, TypeError, KeyError):
                 report = json.loads(entry.value)

@@ -29,8 +29,8 @@ from palserver.state_dir.debug_log import DebugLog
 from palserver.store.base import MasterTerm
 from palserver.triad import configuration
 from palserver.triad.election.readiness import LocalEtcdMemberMonitor, find_local_member_url
+from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.etcd.gateway import cancel_and_wait
-from palserver.triad.etcd.health import REBUILD_EXTERNAL_ADVICE, REBUILD_MANAGED_ADVICE
 from palserver.triad.health_exchange import publish_local_health, read_peer_health
 from palserver.triad.history.collector import HistoryCollector
 from palserver.triad.monitoring.alerts import describe_missing_server
@@ -64,9 +64,7 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
     local_url = _find_local_etcd_url(settings, files, etcd.urls)
     store.local_member = LocalEtcdMemberMonitor(etcd, local_url)
     store.etcd_health.local_url = local_url
-    store.etcd_health.rebuild_advice = (
-        REBUILD_MANAGED_ADVICE if settings.with_etcd else REBUILD_EXTERNAL_ADVICE
-    )
+    store.etcd_health.is_managed = bool(settings.with_etcd)
     if not settings.etcd_prefix:
         vendors = configuration.list_vendors(files)
         store.prefix_finder = KeyPrefixFinder(
@@ -135,31 +133,37 @@ class TriadNode(ServerNode):
         if self._etcd_tls and files.etcd_tls:
             self._etcd_tls.current = files.etcd_tls.current
         store = self.store
-        own = configuration.build_server_info(files, self.name)
+        local = configuration.build_server_info(files, self.name)
         store.lease_ttl_s = configuration.etcd_lease_ttl_s(files.license)
-        ttl_s = configuration.ttl_for_digest_s(files.settings, files.license)
-        compared = replace(
-            self.config, triad=tuple(own.servers), heartbeat_s=store.lease_ttl_s, ttl_s=ttl_s
-        )
-        # During an upgrade, servers of 0.3.0 compare ``digests`` with their own. So these cover the
-        # lines that 0.3.0 would serve, and ``served_digests`` those that are really served.
-        pools_of_0_3 = build_pool_lines(files.legacy_license)
-        self.digests = digest_configuration(compared, files.options, pools_of_0_3)
-        self.server_names = dict(zip(own.servers, self.config.triad, strict=True))
+        self.server_names = dict(zip(local.servers, self.config.triad, strict=True))
         store.server_names |= self.server_names
-        store.prober.server_lines = dict(zip(own.servers, files.license.servers, strict=True))
+        # The prober needs these to contact servers that are missing from etcd.
+        store.prober.server_lines = dict(zip(local.servers, files.license.servers, strict=True))
         store.prober.features = files.features
         store.prober.has_tls = files.tls is not None
-        digests = with_access_keys(self.digests, files.access_keys)
-        served = digest_configuration(compared, files.options)
-        store.local = replace(
-            own, digests=digests, served_digests=served, history=self.history.user_history.id
-        )
+        self._update_server_info(local, files)
         store.request_poll()
         min_ttl_s = configuration.min_safe_ttl_s(files.license)
         if self.config.ttl_s < min_ttl_s:
             text = "If --ttl is below %g, clients can lose their seats during a failover."
             log.warning(replace_flags_with_ini_keys(text % min_ttl_s, self.settings))
+
+    def _update_server_info(self, local: PublishedServerInfo, files: LoadedFiles) -> None:
+        """Set the record to publish in etcd, with hashes that let peers detect config drift."""
+        ttl_s = configuration.ttl_for_digest_s(files.settings, files.license)
+        shared_config = replace(
+            self.config, triad=tuple(local.servers), heartbeat_s=self.store.lease_ttl_s, ttl_s=ttl_s
+        )
+        # Release 0.3.0 compares `digests` during a rolling upgrade, so that field covers only the
+        # license lines that 0.3.0 supported. `served_digests` covers all lines in use.
+        legacy_pools = build_pool_lines(files.legacy_license)
+        self.digests = digest_configuration(shared_config, files.options, legacy_pools)
+        self.store.local = replace(
+            local,
+            digests=with_access_keys(self.digests, files.access_keys),
+            served_digests=digest_configuration(shared_config, files.options),
+            history=self.history.user_history.id,
+        )
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
         """Accept a client request, and return a future for its response."""
@@ -217,8 +221,8 @@ class TriadNode(ServerNode):
             detail += f" in place of {self._last_master_name}"
         detail += f" (term {term.number})."
         for server in self.store.cluster.missing_servers:
-            reason = describe_missing_server(server, self.store.prober)
-            detail += f" {self.server_names.get(server, server)} {reason}"
+            name = self.server_names.get(server, server)
+            detail += " " + describe_missing_server(server, name, self.store.prober)
         self.events.record([AuditEvent(0, "master", detail=detail)])
         self._last_master_name = self.name
 
@@ -264,39 +268,42 @@ class TriadNode(ServerNode):
         backpressure, a flood of requests could starve the renewal and depose the master.
         """
         session = self.store.session
-        return (
-            session.renewed_at + 0.4 * session.lease_ttl_s < clock.elapsed_s() < session.valid_until
-        )
+        overdue_at = session.renewed_at + 0.4 * session.lease_ttl_s
+        return overdue_at < clock.elapsed_s() < session.valid_until
 
     def on_cluster_change(self) -> None:
-        """Update the servers' roles and ports after a read of etcd, and log who starts or stops.
-
-        The roles and ports can differ from those in this server's license. If the three licenses
-        list the SERVER lines in different orders, the roles go by the alphabetical order of the
-        host names. If a SERVER line has no port, that server picks a free port and reports it
-        through etcd.
-        """
-        cluster = self.store.cluster
-        if cluster.local.servers == self.store.local.servers:
-            self.server_names |= {
-                each.server: each.name for each in (cluster.local, *cluster.peers) if each.name
-            }
-            triad = tuple(self.server_names[server] for server in cluster.role_order)
-            if (cluster.role, triad) != (self.files.role, self.config.triad):
-                self.files = replace(self.files, role=cluster.role)
-                self.config = replace(self.config, role=cluster.role, triad=triad)
-        if self._last_seen_term != cluster.lineage.last_write.term:
-            # A restored etcd, which may lack days of the history, begins with a new term too.
-            self._last_seen_term = cluster.lineage.last_write.term
-            for each in self._history_backups:
-                each.on_change()
+        """Bring this node up to date with the cluster state that was just read from etcd."""
+        self._update_roles_and_addresses()
+        lineage = self.store.cluster.lineage
+        if self._last_seen_term != lineage.last_write.term:
+            # A new term may mean that etcd was restored and has lost history backups.
+            self._last_seen_term = lineage.last_write.term
+            for backup in self._history_backups:
+                backup.on_change()
         if not self.store.is_master():
-            masters = cluster.lineage.meta.masters.values()
+            # The most recent master is the one without an end time.
+            masters = lineage.meta.masters.values()
             self._last_master_name = next((name for name, until_s in masters if not until_s), "")
         self._log_peer_changes()
-        # Before the parked requests are served: a new master may have the wrong clock.
+        # A new master's clock may be wrong, so check it before serving the waiting requests.
         self.poll_clock()
         self._on_store_change()
+
+    def _update_roles_and_addresses(self) -> None:
+        """Adopt the roles and addresses from etcd, which can differ from the local license.
+
+        If the licenses disagree on the order of the servers, roles are assigned alphabetically. If
+        the license specifies no port, each server picks one and publishes it.
+        """
+        cluster = self.store.cluster
+        if cluster.local.servers != self.store.local.servers:
+            return  # The cluster state predates a license reload.
+        running = (cluster.local, *cluster.peers)
+        self.server_names |= {info.server: info.name for info in running if info.name}
+        addresses = tuple(self.server_names[server] for server in cluster.role_order)
+        if (cluster.role, addresses) != (self.files.role, self.config.triad):
+            self.files = replace(self.files, role=cluster.role)
+            self.config = replace(self.config, role=cluster.role, triad=addresses)
 
     def _log_peer_changes(self) -> None:
         """Log the peers that have connected or disconnected, in FLEXnet's debug log format.

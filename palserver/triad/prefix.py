@@ -81,37 +81,40 @@ class KeyPrefixFinder:
                 etcd.prefix = saved["prefix"]
 
     async def find(self, local: PublishedServerInfo, cluster_id: str) -> str:
-        """Return the key prefix in etcd that this server should use now.
+        """Return the etcd key prefix that this server should use.
 
-        A server that is alone may have chosen another prefix than its two partners, which started
-        later. So until it has met one of them, this method searches all prefixes in etcd every few
-        seconds. After that it returns the prefix that is in use.
-
-        ``own`` describes this server, and ``cluster`` is the cluster id in its local copy. The
-        search recognizes the triad's data by them.
+        Peers that start later may choose a different prefix, so the search is repeated every few
+        seconds until a peer is seen. ``local`` and ``cluster_id`` identify the triad to look for.
         """
-        prefix = self._etcd.prefix
-        if prefix is not None and (self._has_seen_peer or clock.elapsed_s() < self._next_search_at):
-            return prefix
-        folders = dict.fromkeys([*self._vendor_prefixes, *await self._list_prefixes()])
-        found = {each: await self._score_prefix(each, local, cluster_id) for each in folders}
-        best = max(found, key=found.__getitem__)
-        if (
-            prefix is None
-            and best not in self._vendor_prefixes
-            and not found[best].has_same_cluster_id
+        current = self._etcd.prefix
+        if current is not None and (
+            self._has_seen_peer or clock.elapsed_s() < self._next_search_at
         ):
-            # Servers that were killed a moment ago still seem to run; see `_is_running`.
+            return current
+        candidates = dict.fromkeys([*self._vendor_prefixes, *await self._list_prefixes()])
+        best, score = await self._find_best_match(candidates, local, cluster_id)
+        is_recognized = best in self._vendor_prefixes or score.has_same_cluster_id
+        if current is None and not is_recognized:
+            # The match may be another triad that was just killed and still appears to be running.
             await asyncio.sleep(SEARCH_INTERVAL_S)
-            found = {each: await self._score_prefix(each, local, cluster_id) for each in folders}
-            best = max(found, key=found.__getitem__)
+            best, score = await self._find_best_match(candidates, local, cluster_id)
         self._next_search_at = clock.elapsed_s() + SEARCH_INTERVAL_S
-        # Two lone servers that went to each other's folder would never meet.
-        if prefix is not None and found[best].peers < 2:
-            return prefix
+        # Switch only to join both peers, or two servers could keep swapping prefixes.
+        if current is not None and score.peers < 2:
+            return current
         if best != self._vendor_prefixes[0]:
-            log.info("This triad has its keys in etcd below %s.", best)
+            log.info("This triad uses the etcd key prefix %s.", best)
         return best
+
+    async def _find_best_match(
+        self, prefixes: Collection[str], local: PublishedServerInfo, cluster_id: str
+    ) -> tuple[str, PrefixMatchScore]:
+        """Return the highest-scoring prefix and its score. The first one wins a tie."""
+        scores = {
+            prefix: await self._score_prefix(prefix, local, cluster_id) for prefix in prefixes
+        }
+        best = max(scores, key=scores.__getitem__)
+        return best, scores[best]
 
     async def save_if_confirmed(self, cluster: ClusterState) -> None:
         """Save the etcd key prefix for the next startup, once a peer is seen to use it too."""
@@ -180,10 +183,9 @@ class KeyPrefixFinder:
             # Another vendor's triad may have run on these machines, and may still if the license
             # specifies no ports. The only evidence is a live server on this triad's own ports.
             has_ports = not all(server_id.startswith("0@") for server_id in local.servers)
-            return PrefixMatchScore(peers=peers * has_ports)
-        return PrefixMatchScore(
-            peers, has_same_cluster_id, has_table, lineage.last_write.term * has_table
-        )
+            return PrefixMatchScore(peers=peers if has_ports else 0)
+        term = lineage.last_write.term if has_table else 0
+        return PrefixMatchScore(peers, has_same_cluster_id, has_table, term)
 
     async def _was_recently_renewed(self, lease: int) -> bool:
         """Whether an etcd lease was renewed in the last 5 s, which shows that its owner is alive.
@@ -194,7 +196,5 @@ class KeyPrefixFinder:
         """
         response = await self._etcd.call("lease/timetolive", {"ID": str(lease)})
         remaining_s = int(response.get("TTL", 0))
-        return (
-            remaining_s >= 0
-            and int(response.get("grantedTTL", 0)) - remaining_s < SEARCH_INTERVAL_S
-        )
+        since_renewal_s = int(response.get("grantedTTL", 0)) - remaining_s
+        return remaining_s >= 0 and since_renewal_s < SEARCH_INTERVAL_S

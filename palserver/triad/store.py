@@ -201,7 +201,7 @@ class EtcdStore:
         """
         if self._view.quorum and clock.elapsed_s() >= self._elector.lease_valid_until:
             self.etcd_health.last_error = (
-                self.etcd_health.last_error or f"{TIMEOUT_PREFIX} within the lease"
+                self.etcd_health.last_error or f"{TIMEOUT_PREFIX} within the lease TTL"
             )
             self._view = self._build_view()
         return self._view
@@ -272,10 +272,8 @@ class EtcdStore:
             self._elector.step_down()
             self._session_params = self.local.server, self.lease_ttl_s
             await session.revoke_lease()
-        if (
-            not session.lease_id
-            or clock.elapsed_s() >= session.renewed_at + self._poll_interval_s / 2
-        ):
+        renew_at = session.renewed_at + self._poll_interval_s / 2
+        if not session.lease_id or clock.elapsed_s() >= renew_at:
             await session.renew(self.lease_ttl_s, may_write=not self.etcd_health.is_full)
         await self._refresh_cluster_state()
         await self._reprobe_after_quorum_loss()
@@ -307,27 +305,32 @@ class EtcdStore:
         cluster = await self.session.read_cluster_state(self.local)
         self.etcd_health.record_latency(clock.elapsed_s() - started_at)
         self.clock_exchange.update_offsets(started_at)
-        # If etcd lacks that write, it has lost grants. `brings` tells the other servers so, and
-        # nobody serves until a local copy has been written back to etcd.
-        brings = (
-            [] if cluster.lineage.contains(local_write) else [local_write.term, local_write.writes]
-        )
-        is_ready = self._replica.cache is not None and not brings
-        # Before the first election, all servers must hear of an absent one that has granted seats.
-        awaits = [] if cluster.lineage.last_write.token else sorted(self.prober.previous_masters)
-        local = replace(
-            cluster.local,
-            is_ready=is_ready,
-            has_vote=self.local_member.is_voting,
-            brings=brings,
-            awaits=awaits,
-        )
+        local = self._build_local_info(cluster, local_write)
         self._lag_monitor.update(
             self._replica.lineage, cluster.lineage.last_write, self.etcd.timeout_s
         )
         self._elector.update_cluster_state(replace(cluster, local=local))
         self._publish_view()
         self.on_read()
+
+    def _build_local_info(self, cluster: ClusterState, local_write: WriteId) -> PublishedServerInfo:
+        """Return this server's etcd record, updated with the state that affects elections.
+
+        ``local_write`` is the last write in the local replica.
+        """
+        # If etcd has lost that write, no server may serve until etcd has been repaired.
+        lost_write = []
+        if not cluster.lineage.contains(local_write):
+            lost_write = [local_write.term, local_write.writes]
+        # The first election must wait for any server that has granted seats before.
+        required_servers = [] if cluster.is_bootstrapped else sorted(self.prober.previous_masters)
+        return replace(
+            cluster.local,
+            is_ready=self._replica.cache is not None and not lost_write,
+            has_vote=self.local_member.is_voting,
+            brings=lost_write,
+            awaits=required_servers,
+        )
 
     # --- Background tasks ---
 
@@ -343,24 +346,30 @@ class EtcdStore:
                 self.prober.has_probed = False
             self._quorum_until = self._elector.lease_valid_until
 
-    async def _keep_loops_running(self) -> None:
-        """Start any background loop that does not run, and restart etcd watches that seem stuck.
+    async def _stop_stalled_watches(self) -> None:
+        """Stop the etcd watches if they may have stalled, so that the caller can restart them.
 
-        A watch is a stream of changes from one etcd member. If that member freezes, the stream
-        stays open and silent. So the watches are restarted when this server's requests have moved
-        to another etcd member, or when its replica lacks etcd's last write and has made no progress
-        for a while.
+        A watch on a frozen etcd member stays open but delivers nothing. The symptoms are that other
+        requests have failed over to a different member, or that a lagging replica stops advancing.
         """
         write_id = self._replica.lineage.last_write
         now = clock.elapsed_s()
-        has_moved, self._watched_url = self._watched_url != self.etcd.url, self.etcd.url
-        if write_id == self.cluster.lineage.last_write or write_id != self._last_replicated_write:
-            self._last_replicated_write, self._last_progress_at = write_id, now
-        if has_moved or now > self._last_progress_at + self.etcd.timeout_s:
-            self._last_replicated_write, self._last_progress_at = write_id, now
+        has_endpoint_changed = self._watched_url != self.etcd.url
+        self._watched_url = self.etcd.url
+        is_caught_up = write_id == self.cluster.lineage.last_write
+        has_advanced = write_id != self._last_replicated_write
+        self._last_replicated_write = write_id
+        if is_caught_up or has_advanced:
+            self._last_progress_at = now
+        if has_endpoint_changed or now > self._last_progress_at + self.etcd.timeout_s:
+            self._last_progress_at = now
             await self._cluster_watch.stop()
-            if self._replica.cache:
+            if self._replica.cache:  # Do not interrupt a full load of the table.
                 await self._table_watch.stop()
+
+    async def _keep_loops_running(self) -> None:
+        """Start or restart the background tasks that this server currently needs."""
+        await self._stop_stalled_watches()
         self._cluster_watch.ensure_running()
         self._probe_loop.ensure_running()
         if self.local_member.url:
@@ -392,23 +401,20 @@ class EtcdStore:
             await asyncio.sleep(self._poll_interval_s)
 
     async def _probe_missing_servers(self) -> None:
-        asked = self.prober
-        cluster = self.cluster.lineage.meta.cluster or self._replica.lineage.meta.cluster
-        if asked.has_probed:
-            await asked.probe(
-                [*self.cluster.missing_servers, *asked.standalone_tracker.servers], cluster
-            )
+        """Run one round of HTTP probes for peers that may be serving outside the triad."""
+        prober = self.prober
+        standalone = prober.standalone_tracker
+        cluster_id = self.cluster.lineage.meta.cluster or self._replica.lineage.meta.cluster
+        if prober.has_probed:
+            await prober.probe([*self.cluster.missing_servers, *standalone.servers], cluster_id)
         else:
-            # After a power failure, etcd still lists a server that has come back to serve alone.
-            await asked.probe(
-                [each for each in self.local.servers if each != self.local.server], cluster
-            )
-            self.request_poll()
-        await asyncio.sleep(
-            STANDALONE_PROBE_INTERVAL_S
-            if asked.standalone_tracker.servers
-            else MISSING_PROBE_INTERVAL_S
-        )
+            # The first round covers all peers, because after a power failure, etcd can still list
+            # a server that has restarted as standalone.
+            peers = [server for server in self.local.servers if server != self.local.server]
+            await prober.probe(peers, cluster_id)
+            self.request_poll()  # Elections wait for this round.
+        interval_s = STANDALONE_PROBE_INTERVAL_S if standalone.servers else MISSING_PROBE_INTERVAL_S
+        await asyncio.sleep(interval_s)
 
     def _on_replica_progress(self) -> None:
         """Poll early if catching up may let this server run for master or report itself ready."""
@@ -422,46 +428,49 @@ class EtcdStore:
         self.on_change()
 
     def _build_view(self) -> ClusterView:
-        roster = self.cluster
-        own_lineage = self._replica.lineage
-        # While etcd is empty or lacks writes, clients hear the cluster id and term of the copy.
-        lineage = (
-            own_lineage
-            if roster.local.brings or not roster.lineage.last_write.token
-            else roster.lineage
-        )
-        is_current = clock.elapsed_s() < self._elector.lease_valid_until
-        present = {roster.get_role(each.server) for each in roster.peers if is_current}
-        master = roster.get_role(roster.master) if present and not roster.repair_source else None
-        cluster, term = lineage.meta.cluster, lineage.last_write.term
-        # A lone server that began with an empty state folder has another cluster id. Clients go by
-        # the id that two servers name, so they would refuse the only server that grants seats.
-        asked = self.prober
-        if (
-            cluster
-            and asked.standalone_tracker.servers
-            and not roster.master
-            and asked.standalone_cluster_and_term[0] != cluster
-        ):
-            cluster, term = asked.standalone_cluster_and_term
+        """Build the cluster status that this server reports to clients and administrators."""
+        cluster = self.cluster
+        prober = self.prober
+        # While etcd is empty or has lost writes, the local copy is the authoritative table.
+        is_etcd_behind = cluster.local.has_lost_write or not cluster.is_bootstrapped
+        lineage = self._replica.lineage if is_etcd_behind else cluster.lineage
+        is_lease_valid = clock.elapsed_s() < self._elector.lease_valid_until
+        peer_roles = {cluster.get_role(peer.server) for peer in cluster.peers if is_lease_valid}
+        can_serve = peer_roles and not cluster.repair_source
+        master = cluster.get_role(cluster.master) if can_serve else None
+        cluster_id, term = self._advertised_cluster_and_term(lineage)
+        max_lease_ttl_s = max(self.lease_ttl_s, self.session.lease_ttl_s)
         return ClusterView(
-            cluster=cluster or self._placeholder_cluster_id,
+            cluster=cluster_id or self._placeholder_cluster_id,
             term=term,
-            master=None if master is Role.TERTIARY else master,
-            quorum=bool(present),
+            master=None if master is Role.TERTIARY else master,  # The tertiary never serves.
+            quorum=bool(peer_roles),
             cause=self.etcd_health.outage_cause
-            or explain_blocked_election(roster, self.server_names, self.prober),
-            reachable_peers=tuple(role for role in Role if role in present),
-            failover_s=max(self.lease_ttl_s, self.session.lease_ttl_s)
-            + leader_change_delay_s(self.lease_ttl_s),
-            heartbeat_interval_s=(self.lease_ttl_s + 1) / 4,
+            or explain_blocked_election(cluster, self.server_names, prober),
+            reachable_peers=tuple(role for role in Role if role in peer_roles),
+            failover_s=max_lease_ttl_s + leader_change_delay_s(self.lease_ttl_s),
+            heartbeat_interval_s=(self.lease_ttl_s + 1) / 4,  # The inverse of `etcd_lease_ttl_s`.
             alerts=self._collect_alerts(lineage),
             advice=tuple(self.etcd_health.advice()),
-            has_access_key_mismatch=roster.has_access_key_mismatch,
-            yields_to=tuple(self.prober.standalone_tracker.servers.values()),
-            standalone_term=asked.max_standalone_term,
+            has_access_key_mismatch=cluster.has_access_key_mismatch,
+            yields_to=tuple(prober.standalone_tracker.servers.values()),
+            standalone_term=prober.max_standalone_term,
             is_ready=self._is_ready_standby,
         )
+
+    def _advertised_cluster_and_term(self, lineage: SeatTableLineage) -> tuple[str, int]:
+        """Return the cluster ID and term to report to clients, normally those of the seat table.
+
+        While a standalone server with a different ID is serving instead of the triad, report its
+        values. Clients trust the ID that two servers agree on, and would otherwise reject the only
+        server that grants seats. The ID differs if it started with an empty state directory.
+        """
+        cluster_id = lineage.meta.cluster
+        standalone_id, standalone_term = self.prober.standalone_cluster_and_term
+        only_standalone_serves = self.prober.standalone_tracker.servers and not self.cluster.master
+        if cluster_id and only_standalone_serves and standalone_id != cluster_id:
+            return standalone_id, standalone_term
+        return cluster_id, lineage.last_write.term
 
     @property
     def _is_ready_standby(self) -> bool:

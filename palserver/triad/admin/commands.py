@@ -48,12 +48,12 @@ class TriadCommandHandler(AdminCommandHandler):
         self,
         node: TriadNode,
         lock: LicenseLock,
-        servers: ServerHistory,
-        member: EtcdSupervisor | None,
+        server_history: ServerHistory,
+        managed_etcd: EtcdSupervisor | None,
     ) -> None:
         """Set up the relay that exchanges admin commands with the peers through etcd."""
-        super().__init__(node, lock, servers, read_triad_files)
-        self._managed_etcd = member
+        super().__init__(node, lock, server_history, read_triad_files)
+        self._managed_etcd = managed_etcd
         self._active_rereads = 0  # etcd restarts are postponed while this is nonzero.
         self._relay = AdminCommandRelay(node.store, self._execute_for_peer)
         node.store.on_read = self._relay.dispatch_requests
@@ -105,14 +105,17 @@ class TriadCommandHandler(AdminCommandHandler):
         return await compare_server_keys(self._node, files)
 
     def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:
-        """Extend a configuration check's result if a peer would still block the master election."""
+        """Extend a configuration check's result if a peer would still block the master election.
+
+        A peer blocks it by serving standalone, or by not yet having joined with its held seats.
+        """
         store = self._node.store
         cause = explain_blocked_election(store.cluster, store.server_names, store.prober)
-        awaited = {
-            *(store.cluster.required_for_bootstrap or store.prober.standalone_tracker.servers)
-        }
-        # A license that no longer names the awaited server ends the wait.
-        if not (cause and files.license.is_triad and awaited & {*build_server_info(files).servers}):
+        blockers = store.cluster.required_for_bootstrap or store.prober.standalone_tracker.servers
+        if not cause or not files.license.is_triad:
+            return impact
+        # A server stops blocking the election once the license no longer lists it.
+        if set(blockers).isdisjoint(build_server_info(files).servers):
             return impact
         # Waiting for the original server is a normal step in migrating to a triad, so only warn.
         if store.cluster.required_for_bootstrap:
@@ -124,30 +127,28 @@ class TriadCommandHandler(AdminCommandHandler):
     ) -> Mapping[str, object]:
         """Merge the audit events of all three servers, with warnings about any gaps."""
         responses = await self._run_on_peers("events", arguments)
-        results = [
-            local_result,
-            *(each["result"] for each in responses.values() if "result" in each),
-        ]
-        missing = [
+        results = [local_result]
+        results += [response["result"] for response in responses.values() if "result" in response]
+        warnings = [
             f"The events from {name} are missing. {reason}"
             for name, reason in _iter_failures(responses)
         ]
-        missing += [text for each in results for text in each["missing"]]
-        events = merge_events([e for each in results for e in each["events"]], arguments["limit"])
-        # A full page says nothing about the time before its oldest event.
-        is_full = events and len(events) == arguments["limit"]
-        since_us = events[-1]["at_us"] if is_full else arguments.get("since_us", 0)
-        own_first_us = await asyncio.to_thread(read_oldest_event_us, self._node.settings.state_dir)
-        first_us = {self._node.name: own_first_us}
+        warnings += [text for result in results for text in result["missing"]]
+        all_events = [event for result in results for event in result["events"]]
+        events = merge_events(all_events, arguments["limit"])
+        # If the page is full, only gaps after its oldest event are relevant.
+        is_page_full = events and len(events) == arguments["limit"]
+        since_us = events[-1]["at_us"] if is_page_full else arguments.get("since_us", 0)
+        state_dir = self._node.settings.state_dir
+        local_oldest_us = await asyncio.to_thread(read_oldest_event_us, state_dir)
+        oldest_event_us = {self._node.name: local_oldest_us}
         for name, response in responses.items():
-            # A server without a result is named above already.
-            first_us[name] = (
-                response["result"].get("first_us", MAX_TIMESTAMP_US) if "result" in response else 0
-            )
-        return {
-            "events": events,
-            "missing": [*missing, *self._lost_event_warnings(since_us, first_us)],
-        }
+            if "result" in response:
+                oldest_event_us[name] = response["result"].get("first_us", MAX_TIMESTAMP_US)
+            else:
+                oldest_event_us[name] = 0  # Avoids a second warning about this server.
+        warnings += self._lost_event_warnings(since_us, oldest_event_us)
+        return {"events": events, "missing": warnings}
 
     def _lost_event_warnings(
         self, since_us: int, oldest_event_us: Mapping[str, int]
@@ -162,18 +163,19 @@ class TriadCommandHandler(AdminCommandHandler):
             oldest_event_us: The time of each server's oldest remaining event, by name.
         """
         cluster = self._node.store.cluster
-        lost = dict[str, float]()
-        present = {each.history for each in (cluster.local, *cluster.peers)}
-        for history, (name, ended_s) in cluster.lineage.meta.masters.items():
-            until_s = ended_s or clock.wall_s()
-            if history not in present and since_us < until_s * 1e6 < oldest_event_us.get(
-                name, MAX_TIMESTAMP_US
-            ):
-                lost[name] = max(until_s, lost.get(name, 0.0))
-        for name, until_s in lost.items():
+        lost_until = dict[str, float]()
+        available_ids = {info.history for info in (cluster.local, *cluster.peers)}
+        for history_id, (name, stepped_down_s) in cluster.lineage.meta.masters.items():
+            until_s = stepped_down_s or clock.wall_s()
+            log_start_us = oldest_event_us.get(name, MAX_TIMESTAMP_US)
+            # Warn only if it was master during the period, and before its current log starts.
+            if history_id not in available_ids and since_us < until_s * 1e6 < log_start_us:
+                lost_until[name] = max(until_s, lost_until.get(name, 0.0))
+        for name, until_s in lost_until.items():
             yield (
-                f"The events of {name} are missing up to {format_local_time(until_s)}: that machine was"
-                " replaced. If its state folder survives, `palserver events --state-dir` reads it."
+                f"The events from {name} are missing up to {format_local_time(until_s)} because the"
+                " machine was replaced. If you still have its state directory, read them with"
+                " `palserver events --state-dir`."
             )
 
     async def _merge_peer_histories(
@@ -250,13 +252,7 @@ class TriadCommandHandler(AdminCommandHandler):
                 " If the loss of seats is intended, add --force."
             )
             raise ConfigError("\n".join(errors), advice=advice)
-        # Wait until etcd shows the digests of the other servers' new files, or the result would
-        # warn that the files differ.
-        digests = {each["result"]["digests"] for each in responses.values() if each}
-        with suppress(TimeoutError):
-            async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
-                while digests != {each.digests for each in node.store.cluster.peers}:  # noqa: ASYNC110
-                    await asyncio.sleep(RELAY_POLL_INTERVAL_S)
+        await self._wait_for_peer_digests(responses)
         if self._managed_etcd:
             await wait_for_etcd_restart(node, self._managed_etcd)
         warnings = [text for text in local_result["warnings"] if text not in stale_alerts]
@@ -279,6 +275,14 @@ class TriadCommandHandler(AdminCommandHandler):
                 " startup. If the other server is running, run `palclient doctor` and then retry.",
             )
         return local_result | {"warnings": warnings}
+
+    async def _wait_for_peer_digests(self, responses: Mapping[str, Mapping[str, Any]]) -> None:
+        """Wait briefly for the peers' new digests to reach etcd, to avoid a mismatch warning."""
+        expected = {response["result"]["digests"] for response in responses.values() if response}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
+                while expected != {peer.digests for peer in self._node.store.cluster.peers}:  # noqa: ASYNC110
+                    await asyncio.sleep(RELAY_POLL_INTERVAL_S)
 
     async def _run_on_peers(
         self, command: str, arguments: Mapping[str, Any]

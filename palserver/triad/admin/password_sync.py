@@ -25,14 +25,16 @@ async def sync_password_to_peers(node: TriadNode, relay: AdminCommandRelay) -> N
     while True:
         await asyncio.sleep(POLL_INTERVAL_S)
         peers = node.store.cluster.peers if node.store.view().quorum else []
-        due_at = {each.server: due_at.get(each.server, 0.0) for each in peers}
-        if due := [server for server, at in due_at.items() if at <= clock.elapsed_s()]:
-            password = read_password_or_default(node.settings.state_dir)
-            outcomes = (
-                await relay.send_command(due, "password", asdict(password))
-                if password.serial
-                else {}
-            )
-            for server in due:
-                is_done = not password.serial or "result" in outcomes.get(server, {})
-                due_at[server] = float("inf") if is_done else clock.elapsed_s() + RETRY_INTERVAL_S
+        # Drop stopped peers, so that they are due again when they restart.
+        due_at = {peer.server: due_at.get(peer.server, 0.0) for peer in peers}
+        due = [server for server in due_at if due_at[server] <= clock.elapsed_s()]
+        if not due:
+            continue
+        password = read_password_or_default(node.settings.state_dir)
+        was_ever_set = bool(password.serial)
+        responses = {}
+        if was_ever_set:
+            responses = await relay.send_command(due, "password", asdict(password))
+        for server in due:
+            is_synced = not was_ever_set or "result" in responses.get(server, {})
+            due_at[server] = float("inf") if is_synced else clock.elapsed_s() + RETRY_INTERVAL_S

@@ -52,41 +52,51 @@ class AdminCommandRelay:
         Each response has a ``result`` or an ``error``. Servers that do not respond are omitted.
         """
         etcd = self._etcd
-        outcomes = {}
-        names = {server: secrets.token_hex(8) for server in servers}
+        responses: dict[str, dict[str, Any]] = {}
+        request_ids = {server: secrets.token_hex(8) for server in servers}
         with suppress(EtcdError):
+            # The lease ensures that the request and response keys are cleaned up.
             lease = int((await etcd.call("lease/grant", {"TTL": RELAY_TIMEOUT_S}))["ID"])
-            requests = {name: [server, command, arguments] for server, name in names.items()}
-            await etcd.transact(
-                [
-                    etcd.put_op(REQUESTS_PREFIX + name, json.dumps(r).encode(), lease)
-                    for name, r in requests.items()
-                ]
-            )
+            writes = []
+            for server, request_id in request_ids.items():
+                request = json.dumps([server, command, arguments]).encode()
+                writes.append(etcd.put_op(REQUESTS_PREFIX + request_id, request, lease))
+            await etcd.transact(writes)
             with suppress(TimeoutError):
                 async with asyncio.timeout(RELAY_TIMEOUT_S):
-                    # All servers are looked at in turn. Otherwise one that hangs would use up the
-                    # time, and the answer of the other would be lost.
-                    while waiting := [
-                        server
-                        for server in names
-                        if server in self._store.cluster.other_servers and server not in outcomes
-                    ]:
-                        await asyncio.sleep(RELAY_POLL_INTERVAL_S)
-                        for server in waiting:
-                            if outcome := await self._read_response(names[server]):
-                                outcomes[server] = outcome
+                    await self._collect_responses(request_ids, responses)
             await etcd.call("lease/revoke", {"ID": str(lease)})
-        return outcomes
+        return responses
+
+    async def _collect_responses(
+        self, request_ids: Mapping[str, str], responses: dict[str, dict[str, Any]]
+    ) -> None:
+        """Poll etcd until every server has responded or stopped running.
+
+        Servers are polled in turn and ``responses`` is filled in place, so that a timeout caused by
+        one server does not lose the other's response.
+        """
+        while True:
+            running = self._store.cluster.other_servers
+            pending = [
+                server for server in request_ids if server in running and server not in responses
+            ]
+            if not pending:
+                return
+            await asyncio.sleep(RELAY_POLL_INTERVAL_S)
+            for server in pending:
+                if response := await self._read_response(request_ids[server]):
+                    responses[server] = response
 
     async def _read_response(self, request_id: str) -> Any:
         """Reassemble a peer's chunked response from etcd, or return None if it is incomplete."""
         etcd = self._etcd
-        if not etcd.parse_entries(
-            await etcd.call("kv/range", etcd.key_range(RESPONSES_PREFIX + request_id))
-        ):
+        completion_marker = await etcd.call(
+            "kv/range", etcd.key_range(RESPONSES_PREFIX + request_id)
+        )
+        if not etcd.parse_entries(completion_marker):
             return None
-        pages = etcd.read_pages(f"{RESPONSES_PREFIX}{request_id}/", sizes=[2])
+        pages = etcd.read_pages(f"{RESPONSES_PREFIX}{request_id}/", sizes=[2])  # Chunks are large.
         chunks = [entry.value async for _, page in pages for entry in page.values()]
         return json.loads(zlib.decompress(b"".join(chunks))) if chunks else None
 

@@ -15,11 +15,12 @@ from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import MasterTerm
 from palserver.triad.election.missing_servers import MissingServerProber
-from palserver.triad.election.roster import ClusterState
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import EtcdSession
 from palserver.triad.etcd.background_loop import RepeatingTask
 from palserver.triad.etcd.client import Json
 from palserver.triad.etcd.health import EtcdHealthMonitor
+from palserver.triad.replication.lineage import SeatTableLineage
 from palserver.triad.replication.replica import SeatTableReplica
 
 PRIMARY_HEAD_START_S = 3.0
@@ -115,20 +116,17 @@ class MasterElector:
         """Record the latest state from etcd, and step down if this server may no longer serve."""
         self.cluster = cluster
         self.lease_valid_until = self.session.valid_until
-        self._repair_needed_since = (
-            min(self._repair_needed_since, clock.elapsed_s()) if cluster.repair_source else NEVER
-        )
-        # A master needs the key, a second server, and a table that lacks nothing. The second server
-        # is the license's rule: etcd may have a quorum of its own while only one server runs. And
-        # while another server has seats that etcd has lost, they would look free here.
-        may_serve = self.session.holds_master_key and cluster.peers and not cluster.repair_source
-        # A term is writable or read-only as a whole, so it also ends when etcd fills up or has room
-        # again.
-        if (
-            not may_serve
-            or self._must_release_key
-            or self._is_read_only != self.etcd_health.is_full
-        ):
+        needs_repair = bool(cluster.repair_source)
+        if needs_repair:
+            self._repair_needed_since = min(self._repair_needed_since, clock.elapsed_s())
+        else:
+            self._repair_needed_since = NEVER
+        # The license requires a running peer, even if etcd has a quorum without one. And if etcd
+        # has lost data, seats in use would appear free until it is repaired.
+        may_serve = self.session.holds_master_key and cluster.peers and not needs_repair
+        # A term is either writable or read-only, so it ends when etcd fills up or recovers.
+        has_mode_changed = self._is_read_only != self.etcd_health.is_full
+        if not may_serve or self._must_release_key or has_mode_changed:
             self.step_down()
 
     async def run_cycle(self) -> None:
@@ -157,7 +155,7 @@ class MasterElector:
         elif self._is_candidate():
             await self._run_for_master()
         elif not cluster.master and was_last_master and session.released_token != token:
-            # This server lost the key and cannot run again. Announce that it has stopped serving,
+            # This server lost the key and is not a candidate. Announce that it has stopped serving,
             # so that its successor need not wait a full lease TTL.
             await session.release_master_key()
 
@@ -178,70 +176,65 @@ class MasterElector:
 
     @property
     def _is_blocked_by_standalone(self) -> bool:
-        """Whether this server must not become master, because a single server grants its seats.
+        """Whether becoming master would cause split-brain with a peer that is serving standalone.
 
-        That happens when one of the triad's three machines runs with a license for one server. The
-        result is False if this server is already master, and while lost seats must be written back
-        to etcd.
+        This neither deposes an active master nor prevents a repair of etcd.
         """
-        return bool(self.prober.standalone_tracker.servers) and not (
-            self.fence or self.cluster.repair_source
-        )
+        if self.fence or self.cluster.repair_source:
+            return False
+        return bool(self.prober.standalone_tracker.servers)
 
     def _is_candidate(self) -> bool:
-        """Whether this server may try to take the master key now.
+        """Whether this server may try to acquire the master key (the leader lock) now.
 
-        It needs the master key in order to serve, or to write its local copy back to an etcd that
-        has lost seats.
+        It needs the key either to serve or to repair etcd after data loss.
         """
         cluster = self.cluster
         session = self.session
         now = clock.elapsed_s()
-        token = cluster.lineage.last_write.token
+        last_write = cluster.lineage.last_write
         wants_term = self._term_future is not None and not self._term_future.done()
-        # That the master key is absent is not enough: its last holder may not know that yet, and
-        # still be serving. `EtcdSession.vacant_at` says how long to wait.
-        is_free = session.holds_master_key or session.is_takeover_safe(token)
-        if (
-            not (wants_term and is_free and cluster.peers and cluster.may_hold_master_key)
-            or self._is_blocked_by_standalone
-        ):
+        # A missing key is not enough, because its last holder may still be serving.
+        is_key_available = session.holds_master_key or session.is_takeover_safe(last_write.token)
+        is_eligible = (
+            wants_term and is_key_available and cluster.peers and cluster.may_hold_master_key
+        )
+        if not is_eligible or self._is_blocked_by_standalone:
             self._eligible_since = NEVER
             return False
         if cluster.repair_source:
-            # `is_free` proves nothing here:
-            # 1. A server becomes master after a snapshot of etcd was taken.
-            # 2. etcd is restored from the snapshot, and so knows nothing of that master.
-            # 3. The master has not reached etcd since, and serves until its own deadline.
-            # If the copy were written back at once, a second master would begin beside that one. So
-            # wait for a whole etcd lease, unless the last master was this very server: in this run,
-            # or as a single server.
-            copied = self.replica.lineage
-            was_last_master = (
-                copied.last_write.token == session.election_token or not copied.meta.servers
-            )
-            return was_last_master or now >= self._repair_needed_since + session.lease_ttl_s
+            return self._may_start_repair(now)
         self._eligible_since = min(self._eligible_since, now)
-        # While this server had no quorum, another one may have begun to serve alone.
+        # First rule out that a peer started serving standalone while there was no quorum.
         if not self.prober.has_probed:
             return False
-        # Without a token, this is the first election of the triad.
-        if not token and not self._may_bootstrap(now - self._eligible_since):
+        if not cluster.is_bootstrapped and not self._may_bootstrap(now - self._eligible_since):
             return False
-        lets_primary_go_first = cluster.role is Role.SECONDARY and (
-            cluster.is_primary_ready or not token
-        )
-        if (
-            lets_primary_go_first
-            and not session.holds_master_key
-            and now < self._eligible_since + PRIMARY_HEAD_START_S
-        ):
+        if self._should_wait_for_primary(now):
             return False
-        # A standby whose watch is behind lacks the last grants, and would grant those seats again.
-        return (
-            self.replica.cache is not None
-            and self.replica.lineage.last_write == cluster.lineage.last_write
+        # A lagging replica is missing recent grants, and would grant those seats again.
+        return self.replica.cache is not None and self.replica.lineage.last_write == last_write
+
+    def _may_start_repair(self, now: float) -> bool:
+        """Whether the previous master must have stopped, so that etcd can be repaired safely.
+
+        An etcd restored from a snapshot has no record of a master elected after the snapshot. If
+        that master is partitioned, it serves until its lease deadline. To avoid two masters, wait a
+        full lease TTL, unless the previous master was this server.
+        """
+        local = self.replica.lineage
+        was_last_master = (
+            local.last_write.token == self.session.election_token or local.meta.is_standalone
         )
+        return was_last_master or now >= self._repair_needed_since + self.session.lease_ttl_s
+
+    def _should_wait_for_primary(self, now: float) -> bool:
+        """Whether this server is the secondary and is still giving the primary a head start."""
+        cluster = self.cluster
+        if cluster.role is not Role.SECONDARY or self.session.holds_master_key:
+            return False
+        primary_may_run = cluster.is_primary_ready or not cluster.is_bootstrapped
+        return primary_may_run and now < self._eligible_since + PRIMARY_HEAD_START_S
 
     def _may_bootstrap(self, waited_s: float) -> bool:
         """Whether a new triad may elect its first master and start with an empty seat table.
@@ -251,15 +244,16 @@ class MasterElector:
         that is known to have granted seats, and briefly for any other missing server.
         """
         cluster = self.cluster
-        absent_servers = self.prober
-        if cluster.required_for_bootstrap or not absent_servers.previous_masters.isdisjoint(
-            cluster.local.servers
-        ):
+        has_previous_master = not self.prober.previous_masters.isdisjoint(cluster.local.servers)
+        if cluster.required_for_bootstrap or has_previous_master:
             return False
         return not cluster.missing_servers or waited_s >= BOOTSTRAP_DELAY_S
 
     async def _run_for_master(self) -> None:
-        """Try to acquire the master key, and then start serving, or repair etcd if it lost data."""
+        """Try to acquire the master key (the leader lock), and start serving on success.
+
+        If etcd has lost data, the winner restores it from the local copy instead of serving.
+        """
         session = self.session
         replica = self.replica
         local = self.cluster.local
@@ -271,26 +265,11 @@ class MasterElector:
             return
         # The watch would apply the election's write twice, and its lock would block new writes.
         await self.table_watch.stop()
-        # Clients ignore a master whose term is below one that they have seen. After a restore the
-        # local copy knows a later term than etcd, and if the copy is from a backup too, clients
-        # know still later ones. So do the clients of a server that has served alone.
-        term = max(previous.last_write.term, replica.lineage.last_write.term)
-        term = max(term, self.prober.max_standalone_term) + 1
-        # A copy that names no servers is the table of a single server. It was never in etcd, so
-        # etcd lacks it without having been restored.
-        is_restored = self.cluster.repair_source and replica.lineage.meta.servers
-        if is_restored:
-            term = max(term, replica.lineage.term_after_restore(clock.wall_s()))
-        lineage = previous.with_new_term(term, local.servers, clock.wall_s(), replica.lineage.meta)
-        # A usage report warns if it lacks the history of a listed master. A server that only
-        # restores etcd grants nothing, so it is not listed. A former single server is listed, since
-        # it has granted seats before.
-        if local.history and not is_restored:
-            lineage = lineage.with_master(local.history, local.name, clock.wall_s())
+        lineage = self._propose_term(previous, local)
         if self.cluster.repair_source:
             replica.record_repair_attempt(previous.last_write, lineage.last_write.token)
         if not await session.acquire_master_key(local.server, previous, lineage):
-            self.request_poll()
+            self.request_poll()  # Lost the election, so refresh the cluster state.
         elif self.cluster.repair_source:
             self._repair_task = asyncio.create_task(
                 replica.repair(previous.last_write, lineage, session.fencing_condition())
@@ -301,6 +280,33 @@ class MasterElector:
             replica.apply(lineage.to_rows())
             self.cluster = replace(self.cluster, master=local.server, lineage=lineage)
             self._begin_term(is_read_only=False)
+
+    def _propose_term(
+        self, previous: SeatTableLineage, local: PublishedServerInfo
+    ) -> SeatTableLineage:
+        """Choose the next term number, and return the table metadata to write in the election.
+
+        Clients ignore a master whose term is lower than one they have seen. The term must therefore
+        exceed those in etcd (``previous``), in the local copy, and on any standalone server.
+        """
+        local_copy = self.replica.lineage
+        known_terms = (
+            previous.last_write.term,
+            local_copy.last_write.term,
+            self.prober.max_standalone_term,
+        )
+        term = max(known_terms) + 1
+        # A standalone server's table was never in etcd, so its absence does not imply a restore.
+        was_etcd_restored = self.cluster.repair_source and not local_copy.meta.is_standalone
+        if was_etcd_restored:
+            # The local copy may come from a backup too, so clients may have seen even later terms.
+            term = max(term, local_copy.term_after_restore(clock.wall_s()))
+        lineage = previous.with_new_term(term, local.servers, clock.wall_s(), local_copy.meta)
+        # Usage reports expect a history from every recorded master. Omit a server that is elected
+        # only to repair a restored etcd, since it grants no seats.
+        if local.history and not was_etcd_restored:
+            lineage = lineage.with_master(local.history, local.name, clock.wall_s())
+        return lineage
 
     def _begin_term(self, *, is_read_only: bool) -> None:
         """Start serving after winning an election, by resolving the future from `next_term`.

@@ -15,6 +15,7 @@ import asyncio
 import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Any
 
 import httpx
@@ -37,6 +38,15 @@ from palserver.store.seat_file import MAX_CLOCK_TERM
 from palserver.triad.election.split_brain import StandaloneServerTracker, is_unrelated_server
 
 
+@dataclass
+class _ProbeResults:
+    """The results of one round of probes, by server ID. They take effect when it completes."""
+
+    serving_standalone: dict[str, str] = field(default_factory=dict)  # Values are port@host.
+    blocked_standalone: set[str] = field(default_factory=set)
+    unrelated: set[str] = field(default_factory=set)
+
+
 class MissingServerProber:
     """Probes servers that are missing from etcd, in case they grant the same seats standalone.
 
@@ -44,6 +54,7 @@ class MissingServerProber:
     """
 
     def __init__(self) -> None:
+        """Set up the state for detecting peers that serve standalone outside the triad."""
         # What to probe, and whether to try HTTPS first. Set by `TriadNode`.
         self.server_lines: Mapping[str, ServerLine] = {}
         self.features: Collection[str] = ()
@@ -67,43 +78,49 @@ class MissingServerProber:
 
         ``cluster_id`` is the triad's ID, if it has one, and is used to rule out unrelated servers.
         """
-        unrelated: set[str] = set()
-        singles: dict[str, str] = {}
-        holding_back: set[str] = set()
+        results = _ProbeResults()
 
-        async def ask_one(server: str, line: ServerLine, port: int) -> None:
+        async def probe_with_timeout(server: str, line: ServerLine, port: int) -> None:
             with suppress(*PROBE_ERRORS):
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     url, status = await self._fetch_status(line, port)
                     if is_unrelated_server(parse_status("", status), line, cluster_id):
-                        unrelated.add(server)
-                        return
-                    if (term := int(status["term"])) > 0:
-                        self.previous_masters.add(server)
-                        self.response_summaries[server] = _summarize_response(url, status)
-                    if len(status["triad"]) > 1:
-                        self.standalone_tracker.discard(server)
-                    elif _is_blocked_standalone(status):
-                        holding_back.add(server)
-                    elif await self._has_same_features(url):
-                        singles[server] = escape_unprintable(status["node"], limit=300)
-                        self.standalone_cluster_and_term = (
-                            escape_unprintable(status["cluster"], limit=300),
-                            term,
-                        )
-                        if self.max_standalone_term < term <= 2 * MAX_CLOCK_TERM:
-                            self.max_standalone_term = term
+                        results.unrelated.add(server)
+                    else:
+                        await self._classify_server(server, url, status, results)
 
         async with asyncio.TaskGroup() as group:
             for server, line in self.server_lines.items():
-                ports = [line.port] if line.port else DEFAULT_PORTS
-                for port in ports if server in servers else ():
-                    group.create_task(ask_one(server, line, port))
-        self.serving_standalone = {*singles}
-        self.blocked_standalone = holding_back
-        self.unrelated = unrelated
-        self.standalone_tracker.update(singles, clock.elapsed_s())
+                if server in servers:
+                    ports = [line.port] if line.port else DEFAULT_PORTS
+                    for port in ports:
+                        group.create_task(probe_with_timeout(server, line, port))
+        self.serving_standalone = set(results.serving_standalone)
+        self.blocked_standalone = results.blocked_standalone
+        self.unrelated = results.unrelated
+        self.standalone_tracker.update(results.serving_standalone, clock.elapsed_s())
         self.has_probed = True
+
+    async def _classify_server(
+        self, server: str, url: httpx.URL, status: Any, results: _ProbeResults
+    ) -> None:
+        """Record whether a probed server is a split-brain risk, based on its status response."""
+        term = int(status["term"])
+        if term > 0:  # It has been master, so it may have granted seats.
+            self.previous_masters.add(server)
+            self.response_summaries[server] = _summarize_response(url, status)
+        is_in_triad = len(status["triad"]) > 1
+        if is_in_triad:
+            self.standalone_tracker.discard(server)
+        elif _is_blocked_standalone(status):
+            results.blocked_standalone.add(server)
+        elif await self._has_same_features(url):
+            # The response is unauthenticated, so sanitize its text and ignore implausible terms.
+            results.serving_standalone[server] = escape_unprintable(status["node"], limit=300)
+            cluster_id = escape_unprintable(status["cluster"], limit=300)
+            self.standalone_cluster_and_term = cluster_id, term
+            if self.max_standalone_term < term <= 2 * MAX_CLOCK_TERM:
+                self.max_standalone_term = term
 
     async def _fetch_status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:
         """Query the host of a SERVER line at ``port``, and return the URL and its status."""
@@ -119,29 +136,26 @@ class MissingServerProber:
         If not, it cannot grant the same seats, and must not block the triad's elections. Returns
         True if its metrics are inconclusive.
         """
-        valid = parse_unexpired_features(
-            (await fetch_unverified(url, "/metrics")).decode(), clock.wall_s()
-        )
-        return valid is None or not valid.isdisjoint(self.features)
+        metrics = await fetch_unverified(url, "/metrics")
+        features = parse_unexpired_features(metrics.decode(), clock.wall_s())
+        return features is None or not features.isdisjoint(self.features)
 
     async def _fetch_features(self, url: httpx.URL, status: Any) -> set[str]:
+        """Return the features that the server at ``url`` licenses, from its usage or metrics."""
         try:
-            return {
-                pool["feature"]
-                for pool in json.loads(await fetch_unverified(url, "/v1/usage"))["features"]
-            }
+            usage = json.loads(await fetch_unverified(url, "/v1/usage"))
+            return {pool["feature"] for pool in usage["features"]}
         except httpx.HTTPStatusError as error:
-            # A server that holds back refuses to tell its usage, and would be taken for down.
-            if (
-                error.response.status_code != httpx.codes.UNAUTHORIZED
-                and not _is_blocked_standalone(status)
-            ):
+            # A live server rejects this request if it requires an access key or is not serving.
+            needs_access_key = error.response.status_code == httpx.codes.UNAUTHORIZED
+            if not needs_access_key and not _is_blocked_standalone(status):
                 raise
-        # No access key goes to a server that may be a stranger's. Its metrics need none.
-        families = text_string_to_metric_families(
-            (await fetch_unverified(url, "/metrics")).decode()
-        )
-        return {each.labels.get("feature", "") for family in families for each in family.samples}
+        # Never send an access key to an unverified server. Its metrics do not require one.
+        metrics = await fetch_unverified(url, "/metrics")
+        families = text_string_to_metric_families(metrics.decode())
+        return {
+            sample.labels.get("feature", "") for family in families for sample in family.samples
+        }
 
 
 def _is_blocked_standalone(status: Any) -> bool:

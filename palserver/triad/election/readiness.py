@@ -51,12 +51,14 @@ def find_local_member_url(urls: Sequence[str], host: str, other_hosts: Sequence[
     """
 
     def matches(url: str, server_host: str) -> bool:
+        """Whether an etcd member's URL appears to point to the machine ``server_host``."""
         url_name = normalize_host(urlsplit(url).hostname or "")
         server_name = normalize_host(server_host)
         # ``lic1`` also matches ``lic1.example.com``.
         is_short_form = (
             url_name == server_name.partition(".")[0] or server_name == url_name.partition(".")[0]
         )
+        # A loopback URL always refers to this machine, whatever its host name is.
         is_via_loopback = (
             server_host == host and _is_localhost(url_name) and not _is_localhost(server_name)
         )

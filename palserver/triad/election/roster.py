@@ -53,6 +53,11 @@ class PublishedServerInfo:
     brings: list[int] = field(default_factory=list)
     awaits: list[str] = field(default_factory=list)
 
+    @property
+    def has_lost_write(self) -> bool:
+        """Whether this server's local copy contains a write that etcd has lost."""
+        return bool(self.brings)
+
     def encode(self) -> bytes:
         """Serialize this record for etcd."""
         return json.dumps(asdict(self)).encode()
@@ -83,6 +88,11 @@ class ClusterState:
     lineage: SeatTableLineage = field(default_factory=SeatTableLineage)
 
     @property
+    def is_bootstrapped(self) -> bool:
+        """Whether etcd has recorded at least one election."""
+        return bool(self.lineage.last_write.token)
+
+    @property
     def peers(self) -> list[PublishedServerInfo]:
         """The other running servers with which this server can form a quorum.
 
@@ -95,11 +105,8 @@ class ClusterState:
     @property
     def missing_servers(self) -> list[str]:
         """The IDs of the servers in the license that are down or cannot reach etcd."""
-        return [
-            each
-            for each in self.local.servers
-            if each not in {self.local.server, *self.other_servers}
-        ]
+        running = {self.local.server, *self.other_servers}
+        return [server for server in self.local.servers if server not in running]
 
     @property
     def required_for_bootstrap(self) -> list[str]:
@@ -108,10 +115,10 @@ class ClusterState:
         These are missing servers that any peer has found to be a previous master. After a migration
         from one server to three, starting without the original would grant its held seats twice.
         """
-        if self.lineage.last_write.token or self.repair_source:
+        if self.is_bootstrapped or self.repair_source:
             return []
-        awaits = {server for each in (self.local, *self.peers) for server in each.awaits}
-        return [each for each in self.local.servers if each in awaits]
+        required = {server for info in (self.local, *self.peers) for server in info.awaits}
+        return [server for server in self.local.servers if server in required]
 
     @property
     def is_excluded_by_license(self) -> bool:
@@ -162,8 +169,11 @@ class ClusterState:
         owners = {*meta.servers}
         if not owners or not owners.isdisjoint(self.local.servers):
             return False
-        was_master = any(each.history in meta.masters for each in (self.local, *self.peers))
-        return not was_master or not owners.isdisjoint(self.other_servers)
+        # Server IDs include the port, so this triad may merely have changed all its ports. In that
+        # case, one of its history files belongs to a past master, and no old ID is still running.
+        was_master = any(info.history in meta.masters for info in (self.local, *self.peers))
+        is_owner_running = not owners.isdisjoint(self.other_servers)
+        return not was_master or is_owner_running
 
     @property
     def repair_source(self) -> str:
@@ -205,11 +215,12 @@ class ClusterState:
 
         Always False on the primary itself.
         """
-        # After a handover, the status shows one master and two standbys, so an administrator may
-        # stop a standby. If the primary's etcd member did not work yet, only one member would be
-        # left, and etcd would lose its quorum.
-        is_wanted = self.local.primary_is_master and self.is_primary_ready
-        return is_wanted and self.other_servers[self.role_order[0]].has_vote
+        if not (self.local.primary_is_master and self.is_primary_ready):
+            return False
+        # Wait until the primary's etcd member is voting. After the handover, the triad looks
+        # healthy, so an administrator might stop a standby and leave etcd without a quorum.
+        primary = self.other_servers[self.role_order[0]]
+        return primary.has_vote
 
     @property
     def is_master_member_down(self) -> bool:

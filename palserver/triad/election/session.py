@@ -84,21 +84,23 @@ class EtcdSession:
 
     def __init__(self, etcd: EtcdClient) -> None:
         self._etcd = etcd
+        # This server's etcd lease, and the registration attached to it.
+        self.lease_id = 0  # 0 means no lease.
+        self.lease_ttl_s = 0  # As granted, which may be longer than requested.
+        self.renewed_at = LONG_AGO  # When the last confirmed renewal was sent.
+        self._last_renewal = EtcdLeaseRenewal()  # May still be unconfirmed.
         self._is_registered = False
-        self._master_expiry = MasterLeaseExpiry()
-        self._raft_term = 0
-        self._last_renewal = EtcdLeaseRenewal()
-        # Since when each read has found no master key, and the token `_read_token` in the table.
-        self._no_master_since = NEVER
-        self._last_read_token = ""
-        self.lease_id = 0
-        self.lease_ttl_s = 0
+        self.has_duplicate_server = False  # Whether another process is using this server's ID.
+        # The result of the last read from etcd.
+        self.entries: Mapping[str, KeyValue] = {}
         self.revision = 0
         self.etcd_cluster_id = ""
-        self.renewed_at = LONG_AGO
-        self.entries: Mapping[str, KeyValue] = {}
-        self.election_token = ""
-        self.has_duplicate_server = False
+        self._raft_term = 0
+        # Used to decide when it is safe to take over from the previous master.
+        self.election_token = ""  # Identifies this server's last election attempt, won or lost.
+        self._last_read_token = ""  # Identifies the last election seen in etcd.
+        self._no_master_since = NEVER
+        self._master_expiry = MasterLeaseExpiry()
 
     @property
     def valid_until(self) -> float:
@@ -130,27 +132,19 @@ class EtcdSession:
         current etcd leader. Pass ``may_write=False`` while etcd is out of space.
         """
         sent_at = clock.elapsed_s()
-        response = (
-            await self._etcd.call("lease/keepalive", {"ID": str(self.lease_id)})
-            if self.lease_id
-            else {}
-        )
+        response: Json = {}
+        if self.lease_id:
+            response = await self._etcd.call("lease/keepalive", {"ID": str(self.lease_id)})
         if int(response.get("TTL", 0)) <= 0:
             self.lease_id = 0
             self._is_registered = False
             response = await self._etcd.call("lease/grant", {"TTL": lease_ttl_s})
         self.lease_id = int(response["ID"])
         self.lease_ttl_s = int(response["TTL"])
-        # A late renewal must be made known before it counts:
-        # 1. A standby sees the master's lease in its last second, and notes when that ends.
-        # 2. The master renews just in time, and may now serve for a whole lease.
-        # 3. The master key is revoked early, while the master is cut off from etcd.
-        # 4. The standby takes over by its note, and two masters serve.
-        # The write to `LATE_RENEWAL_KEY` voids the note of step 1. A renewal is late if, by any clock,
-        # the lease may already have had less than a second left.
-        is_late = clock.elapsed_s() > self.renewed_at + MASTER_LEASE_FRACTION * (
-            self.lease_ttl_s - 1
-        )
+        # A standby that saw the lease in its final second skips the usual full-TTL wait before a
+        # takeover. If the master key were then revoked while this server is partitioned, both
+        # would serve. So announce a renewal that may have come that late, before relying on it.
+        is_late = clock.elapsed_s() > self.renewed_at + _min_time_to_final_second(self.lease_ttl_s)
         if is_late and self.holds_master_key and may_write:
             await self._etcd.transact([self._etcd.put_op(LATE_RENEWAL_KEY, b"1")])
         self._last_renewal = EtcdLeaseRenewal(sent_at, get_raft_term(response))
@@ -167,29 +161,17 @@ class EtcdSession:
         self._raft_term = get_raft_term(response)
         if self._last_renewal.raft_term >= self._raft_term:
             self.renewed_at = self._last_renewal.sent_at
-        running = [
-            PublishedServerInfo.decode(entry.value)
-            for key, entry in entries.items()
-            if key.startswith(SERVERS_PREFIX)
-        ]
-        lineage = parse_lineage(entries)
-        # Two reads can both find no master key, although a whole term has passed between them. The
-        # master of that term may still serve, so a new token begins the wait anew.
-        since = (
-            self._no_master_since if lineage.last_write.token == self._last_read_token else NEVER
-        )
-        self._no_master_since = NEVER if MASTER_KEY in entries else min(since, clock.elapsed_s())
+        cluster = _parse_cluster_state(entries, local)
+        # A new election token means that a master was elected since the last read. It may still be
+        # serving even if its key is already gone, so restart the takeover delay.
+        token = cluster.lineage.last_write.token
+        if MASTER_KEY in entries or token != self._last_read_token:
+            self._no_master_since = NEVER
+        if MASTER_KEY not in entries:
+            self._no_master_since = min(self._no_master_since, clock.elapsed_s())
         self.entries = entries
-        self._last_read_token = lineage.last_write.token
-        return ClusterState(
-            local=local,
-            other_servers={info.server: info for info in running if info.server != local.server},
-            master=entries[MASTER_KEY].value.decode() if MASTER_KEY in entries else "",
-            ever_joined={
-                key.removeprefix(JOINED_PREFIX) for key in entries if key.startswith(JOINED_PREFIX)
-            },
-            lineage=lineage,
-        )
+        self._last_read_token = token
+        return cluster
 
     async def register(self, local: PublishedServerInfo) -> None:
         """Publish this server's record under its etcd lease, so that peers see it as running.
@@ -199,13 +181,11 @@ class EtcdSession:
         """
         key = SERVERS_PREFIX + local.server
         value = local.encode()
-        found = self.entries.get(key)
-        self.has_duplicate_server = (
-            found is not None and found.lease != self.lease_id and self._is_registered
-        )
-        if not self.has_duplicate_server and (
-            found is None or (found.value, found.lease) != (value, self.lease_id)
-        ):
+        entry = self.entries.get(key)
+        has_other_owner = entry is not None and entry.lease != self.lease_id
+        self.has_duplicate_server = has_other_owner and self._is_registered
+        is_up_to_date = entry is not None and (entry.value, entry.lease) == (value, self.lease_id)
+        if not self.has_duplicate_server and not is_up_to_date:
             etcd = self._etcd
             joined = etcd.put_op(JOINED_PREFIX + local.server, b"1")
             await etcd.transact([etcd.put_op(key, value, self.lease_id), joined])
@@ -221,23 +201,20 @@ class EtcdSession:
         """
         queried_at = clock.elapsed_s()
         observed = self._master_expiry
-        response = await self._etcd.call(
-            "lease/timetolive", {"ID": str(self.entries[MASTER_KEY].lease)}
-        )
+        lease_id = self.entries[MASTER_KEY].lease
+        response = await self._etcd.call("lease/timetolive", {"ID": str(lease_id)})
         # A missing lease may have been revoked early, and a deposed etcd leader misses recent
         # renewals. Neither response proves that the lease is expiring.
         if "grantedTTL" not in response or get_raft_term(response) < self._raft_term:
             return
         now = clock.elapsed_s()
-        # etcd rounds the remaining time down, so a TTL of 0 means less than a second. If the last
-        # look saw that too, its earlier deadline stays. That is safe only while too little time has
-        # passed for the lease to be renewed and to reach its last second again.
-        is_same_second = now < observed.queried_at + MASTER_LEASE_FRACTION * (
-            int(response["grantedTTL"]) - 1
-        )
-        if int(response.get("TTL", 0)) > 0:
+        # Keep an earlier observation, unless the lease had time to be renewed and run down again.
+        stale_at = observed.queried_at + _min_time_to_final_second(int(response["grantedTTL"]))
+        is_already_recorded = now < stale_at and observed.token == token
+        is_expiring = int(response.get("TTL", 0)) <= 0  # etcd rounds down to whole seconds.
+        if not is_expiring:
             self._master_expiry = MasterLeaseExpiry()
-        elif not (is_same_second and observed.token == token):
+        elif not is_already_recorded:
             self._master_expiry = MasterLeaseExpiry(
                 token, self._late_renewal_revision, queried_at, now + 1
             )
@@ -266,14 +243,12 @@ class EtcdSession:
         # No wait is needed if there was no master, it was this server, or it released the key.
         if token in {"", self.election_token, self.released_token}:
             return LONG_AGO
+        deadline = self._no_master_since + self.lease_ttl_s
         observed = self._master_expiry
-        ends_by = (
-            observed.expires_by
-            if (observed.token, observed.late_renewal_revision)
-            == (token, self._late_renewal_revision)
-            else NEVER
-        )
-        return min(ends_by, self._no_master_since + self.lease_ttl_s)
+        was_renewed_since = observed.late_renewal_revision != self._late_renewal_revision
+        if observed.token == token and not was_renewed_since:
+            return min(observed.expires_by, deadline)
+        return deadline
 
     @property
     def released_token(self) -> str:
@@ -336,3 +311,27 @@ class EtcdSession:
         lease, self.lease_id = self.lease_id, 0
         if lease:
             await self._etcd.call("lease/revoke", {"ID": str(lease)})
+
+
+def _min_time_to_final_second(lease_ttl_s: int) -> float:
+    """Return how soon after a renewal a lease can have under a second left, allowing for drift."""
+    return MASTER_LEASE_FRACTION * (lease_ttl_s - 1)
+
+
+def _parse_cluster_state(
+    entries: Mapping[str, KeyValue], local: PublishedServerInfo
+) -> ClusterState:
+    """Build the cluster state from etcd's keys, as seen by the server ``local``."""
+    running = [
+        PublishedServerInfo.decode(entry.value)
+        for key, entry in entries.items()
+        if key.startswith(SERVERS_PREFIX)
+    ]
+    joined = {key.removeprefix(JOINED_PREFIX) for key in entries if key.startswith(JOINED_PREFIX)}
+    return ClusterState(
+        local=local,
+        lineage=parse_lineage(entries),
+        other_servers={info.server: info for info in running if info.server != local.server},
+        master=entries[MASTER_KEY].value.decode() if MASTER_KEY in entries else "",
+        ever_joined=joined,
+    )

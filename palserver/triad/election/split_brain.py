@@ -49,11 +49,15 @@ def find_blocking_standalone_servers(
     To prevent split-brain, a triad elects no master while one of its machines serves any of the
     same ``features`` standalone. This predicts that wait for a server that is not running yet.
     """
-    # A triad that already has a master goes on serving.
-    if any(len(each.triad) > 1 and each.master for each in peers):
+    triad_has_master = any(len(peer.triad) > 1 and peer.master for peer in peers)
+    if triad_has_master:
         return []
-    singles = [each for each in peers if len(each.triad) == 1 and each.quorum]
-    return [e.node for e in singles if e.features is None or not {*features}.isdisjoint(e.features)]
+    serving_standalone = [peer for peer in peers if len(peer.triad) == 1 and peer.quorum]
+    return [
+        peer.node
+        for peer in serving_standalone
+        if peer.features is None or not set(features).isdisjoint(peer.features)
+    ]
 
 
 class StandaloneServerTracker:

@@ -17,7 +17,7 @@ from palserver.triad.replication.lineage import SeatTableMetadata
 ALERT_RETENTION_S = 24 * HOUR_S
 """How long the status keeps reporting a past incident, such as data loss in etcd."""
 
-_JOIN_ADVICE = "Start that server with the triad license and its existing state directory."
+_JOIN_ADVICE = "Start that server with the triad license and its old state directory."
 _START_ADVICE = "Start that server. At least two servers must be running."
 _REJOIN_ADVICE = (
     "That server will not grant seats while this triad is serving. Reinstall the triad license on"
@@ -49,20 +49,20 @@ def explain_blocked_election(
     any triad waits while one of its machines is serving standalone. ``names`` maps server IDs to
     ``port@host``.
     """
-    if not cluster.required_for_bootstrap:
-        lone = [names[each] for each in prober.standalone_tracker.servers]
-        return "" if cluster.master else explain_standalone_conflict(lone)
-    answers = [
-        prober.response_summaries[each]
-        for each in cluster.required_for_bootstrap
-        if each in prober.response_summaries
-    ]
-    source = " and ".join(answers) or "Another server of the triad has had that answer"
+    required = cluster.required_for_bootstrap
+    if not required:
+        standalone = [names[server] for server in prober.standalone_tracker.servers]
+        return "" if cluster.master else explain_standalone_conflict(standalone)
+    summaries = prober.response_summaries
+    responses = [summaries[server] for server in required if server in summaries]
+    evidence = " and ".join(responses) or "It responded to another server"
+    required_names = " and ".join(names[server] for server in required)
+    # Keep this short, because clients truncate it to 500 characters.
     return (
-        f"The new triad waits for {' and '.join(names[each] for each in cluster.required_for_bootstrap)}, which"
-        f" has granted seats before. {_JOIN_ADVICE} To give those seats up instead, stop it, and restart"
-        f" the other servers. {source}, and no certificate was checked. If that is not your server,"
-        " correct the host on its SERVER line or in DNS, and restart the other servers."
+        f"The new triad is waiting for {required_names}, which has granted seats before."
+        f" {_JOIN_ADVICE} To discard its seats, stop it and restart the other servers."
+        f" {evidence}, but no certificate was verified. If that is not your server, fix the"
+        " host on its SERVER line or in DNS, and restart the other servers."
     )
 
 
@@ -78,13 +78,13 @@ def explain_standalone_conflict(names: Sequence[str]) -> str:
     )
 
 
-def describe_missing_server(server: str, prober: MissingServerProber) -> str:
-    """Say why the server with this id is missing from etcd, in words that follow its name."""
+def describe_missing_server(server: str, name: str, prober: MissingServerProber) -> str:
+    """Explain why the server with this ID and display name is not registered in etcd."""
     if server in prober.blocked_standalone:
-        return "runs with another license, and holds back."
+        return f"{name} is running with a different license and is not serving."
     if server in prober.unrelated:
-        return "is down, and an unrelated license server responds at its address."
-    return "is down, or cut off from etcd."
+        return f"{name} is down, and an unrelated license server responds at its address."
+    return f"{name} is down or cannot reach etcd."
 
 
 def membership_alerts(
@@ -96,23 +96,35 @@ def membership_alerts(
     """
     if cause := explain_blocked_election(cluster, names, prober):
         yield cause
-    for server in cluster.missing_servers if cluster.lineage.last_write.token else ():
+    if cluster.is_bootstrapped:
+        yield from _missing_server_alerts(cluster, names, prober)
+    merged_s = cluster.lineage.meta.merged_s
+    if wall_s < merged_s + ALERT_RETENTION_S:
+        yield (
+            "This triad and a previous server granted seats independently. Their seats were merged"
+            f" at {format_utc(merged_s)}. If usage of a feature exceeds the license, checkouts are"
+            " denied until enough seats are checked in. See `palclient status`."
+        )
+
+
+def _missing_server_alerts(
+    cluster: ClusterState, names: Mapping[str, str], prober: MissingServerProber
+) -> Iterator[str]:
+    """Yield a warning for each server in the license that is not registered in etcd."""
+    for server in cluster.missing_servers:
         if server in prober.standalone_tracker.servers and not cluster.master:
-            continue
+            continue  # Already reported as blocking the election.
         if server in prober.serving_standalone:
-            yield f"{names[server]} runs as a single server, so seats are granted twice. {_JOIN_ADVICE}"
+            yield (
+                f"{names[server]} is running as a single server, so seats are granted twice."
+                f" {_JOIN_ADVICE}"
+            )
         elif server not in cluster.ever_joined:
             yield (
-                f"{names[server]} has never joined this triad. If it was a single server before,"
-                " its held and borrowed seats are not counted until it joins with its state folder."
+                f"{names[server]} has never joined this triad. If it previously ran standalone, its"
+                " held and borrowed seats are not counted until it joins with its state directory."
             )
-        # Until it has been asked, a server that runs with another license would be called down.
+        # Wait for a probe, or a server running with a different license would be reported as down.
         elif prober.has_probed:
             advice = _REJOIN_ADVICE if server in prober.blocked_standalone else _START_ADVICE
-            yield f"{names[server]} {describe_missing_server(server, prober)} {advice}"
-    if wall_s < (merged_s := cluster.lineage.meta.merged_s) + ALERT_RETENTION_S:
-        yield (
-            "This triad and an earlier server have granted seats without knowing of each other."
-            f" Since {format_utc(merged_s)} all are counted. Where more are in use than licensed,"
-            " none is granted until enough are back; see `palclient status`."
-        )
+            yield f"{describe_missing_server(server, names[server], prober)} {advice}"

@@ -63,13 +63,10 @@ class PeerClockExchange:
             for server, offsets in self.offsets_by_server.items()
             if server in published
         }
+        is_last_read_recent = now - self._last_read_started_at <= TOLERANCE_S
         for server, entry in published.items():
-            # A time is new if it was written since the last read, and that read was recent. A
-            # changed value would not show that: a restored snapshot brings an old value back.
-            if (
-                entry.mod_revision > self._last_read_revision
-                and now - self._last_read_started_at <= TOLERANCE_S
-            ):
+            # Compare revisions, not values, because restoring a snapshot brings back an old value.
+            if entry.mod_revision > self._last_read_revision and is_last_read_recent:
                 with suppress(ValueError, TypeError, KeyError):
                     times = json.loads(entry.value)
                     self.offsets_by_server[server] = ClockOffsets._make(
@@ -91,14 +88,12 @@ class PeerClockExchange:
         }
         if offsets is None or session.has_duplicate_server or not session.lease_id:
             return
-        has_moved = any(
-            abs(a - b) > TOLERANCE_S for a, b in zip(offsets, self._published_offsets, strict=True)
+        has_jumped = any(
+            abs(new - old) > TOLERANCE_S
+            for new, old in zip(offsets, self._published_offsets, strict=True)
         )
-        if (
-            has_moved
-            or leases - self._leases_at_last_publish
-            or now >= self._published_at + PUBLISH_INTERVAL_S
-        ):
+        has_new_server = bool(leases - self._leases_at_last_publish)
+        if has_jumped or has_new_server or now >= self._published_at + PUBLISH_INTERVAL_S:
             times = {name: offset_s + now for name, offset_s in offsets._asdict().items()}
             value = json.dumps({"version": FORMAT_VERSION, **times}).encode()
             await self._etcd.transact(

@@ -54,29 +54,25 @@ class SnapshotRollbackDetector:
         Called for clients that are searching for a master although one is serving. After a
         rollback, they either report a term above the current one or keep retrying one renewal.
         """
-        # The clients of an earlier triad or single server name its terms until they know this one.
-        if (
-            lineage.meta.cluster != self._startup_cluster_id
-            or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S
-        ):
+        # After a cluster is replaced or merged, clients still report the previous cluster's terms.
+        is_new_cluster = lineage.meta.cluster != self._startup_cluster_id
+        if is_new_cluster or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S:
             return
         now = clock.elapsed_s()
-        if (
-            now > self._window_started_at + WINDOW_S
-            or len(self._renewal_counts) > MAX_TRACKED_CHECKOUTS
-        ):
+        has_window_expired = now > self._window_started_at + WINDOW_S
+        if has_window_expired or len(self._renewal_counts) > MAX_TRACKED_CHECKOUTS:
             self._renewal_counts = Counter()
             self._window_started_at = now
-        if call.after_term > lineage.last_write.term:
+        current_term = lineage.last_write.term
+        if call.after_term > current_term:
             self._detected_at = now
-        # A program that cannot reach the master also asks a standby often, but names this term.
-        elif isinstance(call.request, Renew) and (
-            is_master or call.after_term < lineage.last_write.term
-        ):
-            for first in call.request.ids[:1]:
-                self._renewal_counts[first] += 1
-                if self._renewal_counts[first] >= RETRY_THRESHOLD:
-                    self._detected_at = now
+        elif call.after_term == current_term and not is_master:
+            return  # The client is retrying on a standby because it cannot reach the master.
+        elif isinstance(call.request, Renew) and call.request.ids:
+            checkout_id = call.request.ids[0]
+            self._renewal_counts[checkout_id] += 1
+            if self._renewal_counts[checkout_id] >= RETRY_THRESHOLD:
+                self._detected_at = now
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning if a client has rejected the master as stale within the last day."""

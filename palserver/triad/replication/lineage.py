@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple
 
@@ -89,6 +89,11 @@ class SeatTableMetadata:
     merged_s: float = 0.0
     masters: Mapping[str, tuple[str, float]] = field(default_factory=dict)
 
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the table comes from a standalone server, and so was never stored in etcd."""
+        return not self.servers
+
 
 class SeatTableLineage(NamedTuple):
     """A seat table's write history: its last write, and the last write of each previous term."""
@@ -128,9 +133,11 @@ class SeatTableLineage(NamedTuple):
         server that was offline for months would conclude that etcd had lost data, and would write
         its stale seats back.
         """
-        if not write_id.token or write_id.term <= self.meta.forgotten:
+        last_pruned_term = self.meta.forgotten
+        if not write_id.token or write_id.term <= last_pruned_term:
             return True
-        return self._last_write_by_term().get(write_id.token, [0, -1])[1] >= write_id.writes
+        _, last_write_number = self._last_write_by_term().get(write_id.token, [0, -1])
+        return last_write_number >= write_id.writes
 
     def directly_follows(self, previous: SeatTableLineage) -> bool:
         """Whether this table is exactly one write ahead of ``previous``, so that none was missed.
@@ -138,17 +145,18 @@ class SeatTableLineage(NamedTuple):
         For example, write 17 of term 4 is followed by either write 18 of term 4, or write 0 of term
         5, which is the election.
         """
-        write_id = self.last_write
-        before = previous.last_write
-        if write_id.token == before.token:
-            return write_id.writes == before.writes + 1
-        is_next = write_id.writes == 0 and write_id.term == before.term + 1
-        ended = self.meta.history.get(before.token)
-        # An election writes two rows, and a watch can lose the one with the `SeatTableMetadata`. After the
-        # first election, the standby's copy would then have no cluster id. If that copy were later
-        # written back to etcd, the triad would get a new cluster id.
-        has_meta = ended == [before.term, before.writes] if before.token else self.meta.cluster
-        return is_next and bool(has_meta)
+        new = self.last_write
+        old = previous.last_write
+        is_same_term = new.token == old.token
+        if is_same_term:
+            return new.writes == old.writes + 1
+        is_next_election = new.writes == 0 and new.term == old.term + 1
+        # An election also updates the metadata key, and an etcd watch can drop that event.
+        if old.token:
+            return is_next_election and self.meta.history.get(old.token) == [old.term, old.writes]
+        # The first election sets the cluster ID. Restoring etcd from a copy without it would give
+        # the triad a new ID.
+        return is_next_election and bool(self.meta.cluster)
 
     def term_after_restore(self, wall_s: float) -> int:
         """Return a safe number for the next term after etcd was restored from a backup.
@@ -157,10 +165,9 @@ class SeatTableLineage(NamedTuple):
         terms newer than the backup, so skip well ahead. The result also grows with the current
         time, so that restoring the same backup twice does not reuse a term.
         """
-        by_clock = (
-            int(wall_s - (self.meta.founded_s or DEFAULT_CREATION_TIME_S)) // SECONDS_PER_TERM
-        )
-        return max(self.last_write.term, min(by_clock, MAX_CLOCK_TERM)) + TERMS_SKIPPED_ON_RESTORE
+        created_s = self.meta.founded_s or DEFAULT_CREATION_TIME_S
+        clock_term = min(int(wall_s - created_s) // SECONDS_PER_TERM, MAX_CLOCK_TERM)
+        return max(self.last_write.term, clock_term) + TERMS_SKIPPED_ON_RESTORE
 
     def with_new_term(
         self, term: int, servers: list[str], wall_s: float, local_meta: SeatTableMetadata
@@ -175,16 +182,16 @@ class SeatTableLineage(NamedTuple):
         meta = replace(
             self.meta,
             history=dict(terms[-MAX_HISTORY_TERMS:]),
-            forgotten=max([self.meta.forgotten, *pruned_terms]),
+            forgotten=max([self.meta.forgotten, *pruned_terms]),  # The last pruned term.
             servers=servers,
         )
         if not meta.cluster:
-            first = (
-                local_meta
-                if local_meta.cluster
-                else SeatTableMetadata(cluster=secrets.token_hex(16), founded_s=wall_s)
-            )
-            meta = replace(meta, cluster=first.cluster, founded_s=first.founded_s)
+            # etcd is empty. Prefer the local copy's cluster ID, so that clients recognize the triad
+            # and keep their seats.
+            if local_meta.cluster:
+                meta = replace(meta, cluster=local_meta.cluster, founded_s=local_meta.founded_s)
+            else:
+                meta = replace(meta, cluster=secrets.token_hex(16), founded_s=wall_s)
         return SeatTableLineage(WriteId(term=term, token=secrets.token_hex(6)), meta)
 
     def with_master(self, history_id: str, name: str, wall_s: float) -> SeatTableLineage:
@@ -192,11 +199,11 @@ class SeatTableLineage(NamedTuple):
 
         ``history_id`` identifies its usage history file, so that reports can warn if it is missing.
         """
-        masters = sorted(self.meta.masters.items(), key=lambda item: item[1][1] or wall_s)
-        ended = {
-            key: (who, until_s or wall_s) for key, (who, until_s) in masters[-MAX_HISTORY_TERMS:]
-        }
-        return self._replace(meta=replace(self.meta, masters=ended | {history_id: (name, 0.0)}))
+        recent = _sort_by_end_time(self.meta.masters.items(), wall_s)[-MAX_HISTORY_TERMS:]
+        # An end time of 0 marks the current master, so close the predecessor's entry.
+        masters = {key: (master, until_s or wall_s) for key, (master, until_s) in recent}
+        masters[history_id] = (name, 0.0)
+        return self._replace(meta=replace(self.meta, masters=masters))
 
     def merge_metadata(self, other: SeatTableLineage, wall_s: float) -> SeatTableMetadata:
         """Merge etcd's metadata (``self``) with that of a local copy that was written back to it.
@@ -207,11 +214,11 @@ class SeatTableLineage(NamedTuple):
         history = dict(self.meta.history)
         for token, last_write in SeatTableLineage._last_write_by_term(other).items():
             history[token] = max(last_write, history.get(token, last_write))
-        both = [*self.meta.masters.items(), *other.meta.masters.items()]
-        masters = dict(sorted(both, key=lambda item: item[1][1] or wall_s))
+        all_masters = [*self.meta.masters.items(), *other.meta.masters.items()]
+        masters = dict(_sort_by_end_time(all_masters, wall_s))
         older = min(self.meta, other.meta, key=lambda meta: meta.founded_s)
         # A standalone server's table was never in etcd, so importing it is not data loss.
-        was_data_lost = bool(other.meta.servers)
+        was_data_lost = not other.meta.is_standalone
         # But if the triad started without that server, both have granted seats independently.
         was_split_brain = not was_data_lost and self.meta.cluster != other.meta.cluster
         return replace(
@@ -227,9 +234,20 @@ class SeatTableLineage(NamedTuple):
 
     def _last_write_by_term(self) -> dict[str, list[int]]:
         """Return ``[term, last write number]`` by election token, including the current term."""
-        last = (
-            {self.last_write.token: [self.last_write.term, self.last_write.writes]}
-            if self.last_write.token
-            else {}
-        )
-        return {**self.meta.history, **last}
+        history = dict(self.meta.history)
+        if self.last_write.token:
+            history[self.last_write.token] = [self.last_write.term, self.last_write.writes]
+        return history
+
+
+_MasterEntry = tuple[str, tuple[str, float]]
+
+
+def _sort_by_end_time(masters: Iterable[_MasterEntry], now_s: float) -> list[_MasterEntry]:
+    """Sort items of `SeatTableMetadata.masters`, treating the current master as ending now."""
+
+    def end_time(entry: _MasterEntry) -> float:
+        _history_id, (_name, until_s) = entry
+        return until_s or now_s
+
+    return sorted(masters, key=end_time)

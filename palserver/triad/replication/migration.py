@@ -61,15 +61,15 @@ def migrate_to_triad(state_dir: Path) -> None:
         closing(seat_file.SeatDatabase(state_dir)) as database,
         closing(open_local_copy(state_dir)) as local_copy,
     ):
+        # Convert the seats to etcd rows, as a single write with a synthetic election token.
         write_id = WriteId(term=database.term, token=f"{database.cluster}-{database.term}")
         rows = SeatTableCache().apply_records(
-            list(database.records()), write_id, 0.0, retired_id_ttl_s=0.0
+            list(database.records()), write_id, now=0.0, retired_id_ttl_s=0.0
         )
         for name in (HISTORY_FILE, HOSTS_FILE):
             snapshot_standalone_history(state_dir, name, database.cluster)
-        local_copy.replace(
-            rows | SeatTableLineage(write_id, SeatTableMetadata(cluster=database.cluster)).to_rows()
-        )
+        lineage = SeatTableLineage(write_id, SeatTableMetadata(cluster=database.cluster))
+        local_copy.replace(rows | lineage.to_rows())
         if local_copy.write_error:
             raise ConfigError(f"{state_dir}: {local_copy.write_error}")
     marker_path.unlink(missing_ok=True)
@@ -89,7 +89,7 @@ def migrate_to_standalone(state_dir: Path) -> None:
         closing(open_local_copy(state_dir)) as local_copy,
     ):
         cache = SeatTableCache()
-        cache.apply_rows(local_copy.rows(), INITIAL_VERSION, 0.0)
+        cache.apply_rows(local_copy.rows(), INITIAL_VERSION, now=0.0)
         try:
             database.adopt_cluster(
                 local_copy.lineage.meta.cluster or database.cluster,

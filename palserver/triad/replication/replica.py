@@ -110,22 +110,19 @@ class SeatTableReplica:
                     on_progress()
 
     async def _try_resume(self) -> bool:
-        """Return whether the replica can follow etcd's changes again without a full reload.
+        """Find a revision from which an interrupted watch can resume without a full reload.
 
-        This is asked after the stream of changes from etcd was interrupted. A new stream must begin
-        at a revision at which etcd's seat table had the same last write as the replica. If there is
-        such a revision, it is noted and the result is True. Otherwise the table in memory is
-        discarded.
+        A revision qualifies if the table's last write ID at that revision matches the replica's.
+        The number alone is not enough, because a restored etcd reuses revisions. If none qualifies,
+        discards the cache and returns False.
         """
-        # Two revisions are tried: etcd's present one (0), and the last one that the replica has
-        # seen. The ids of the last writes are compared, because the revision number alone proves
-        # nothing: an etcd that was restored from a backup uses the same numbers again.
+        if self.cache is None:
+            return False
         etcd = self._etcd
-        for revision in (0, self._revision) if self.cache else ():
+        for revision in (0, self._revision):  # 0 means the current revision.
+            request = {**etcd.key_range(LAST_WRITE_KEY), "revision": revision}
             try:
-                response = await etcd.call(
-                    "kv/range", {**etcd.key_range(LAST_WRITE_KEY), "revision": revision}
-                )
+                response = await etcd.call("kv/range", request)
             except EtcdError as error:
                 if error.code != OUT_OF_RANGE:
                     raise
@@ -143,11 +140,8 @@ class SeatTableReplica:
         only remaining record of them.
         """
         etcd = self._etcd
-        lineage = parse_lineage(
-            etcd.parse_entries(
-                await etcd.read(etcd.key_range(LAST_WRITE_KEY), etcd.key_range(META_KEY))
-            )
-        )
+        response = await etcd.read(etcd.key_range(LAST_WRITE_KEY), etcd.key_range(META_KEY))
+        lineage = parse_lineage(etcd.parse_entries(response))
         if not lineage.contains(self.lineage.last_write):
             return False
         cache = SeatTableCache()
@@ -269,14 +263,11 @@ class SeatTableReplica:
             when=[fence, etcd.compare_value(LAST_WRITE_KEY, last.encode())],
             otherwise=[etcd.get_op(LAST_WRITE_KEY)],
         )
-        # If the request was sent twice, the second one fails and finds the id that the first one
-        # has written. That is a success.
-        if (
-            not response.get("succeeded")
-            and _extract_values(etcd.parse_entries(response)).get(LAST_WRITE_KEY)
-            != rows[LAST_WRITE_KEY]
-        ):
-            raise EtcdError("this server is no longer the master")
+        if not response.get("succeeded"):
+            # A retry fails if the first attempt committed, but then finds its own write ID.
+            stored_write_id = _extract_values(etcd.parse_entries(response)).get(LAST_WRITE_KEY)
+            if stored_write_id != rows[LAST_WRITE_KEY]:
+                raise EtcdError("this server is no longer the master")
         self._revision = get_revision(response)
 
 

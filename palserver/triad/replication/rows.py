@@ -108,29 +108,28 @@ class SeatTableCache:
                     changed_ids[seat.grant.id] = None
         held_before = set(filter(self.table.first_seat, changed_ids))
         self.table.apply(records, now)
-        # A checkout that comes and goes within this write has never had a row. etcd reports no
-        # event for the deletion of an absent key, so the standbys would count a row too few, and
-        # load the table again.
-        ids = [
-            checkout_id
-            for checkout_id in changed_ids
-            if checkout_id in held_before or self.table.first_seat(checkout_id)
-        ]
-        rows: Rows = {
-            HELD_PREFIX + checkout_id: _encode_seats(self.table.seats_held_by(checkout_id))
-            for checkout_id in ids
-        }
+        rows: Rows = {}
+        for checkout_id in changed_ids:
+            # Skip a checkout that starts and ends within this write. Deleting a nonexistent key
+            # produces no watch event, so standbys would see an incomplete write and reload.
+            if checkout_id in held_before or self.table.first_seat(checkout_id):
+                seats = self.table.seats_held_by(checkout_id)
+                rows[HELD_PREFIX + checkout_id] = _encode_seats(seats)
         if tombstones:
-            for _ in range(min(MAX_PRUNED_ROWS, len(self._tombstone_rows))):
-                key, (since, size) = next(iter(self._tombstone_rows.items()))
-                if now < since + retired_id_ttl_s and self._tombstone_count - size < MAX_TOMBSTONES:
-                    break
-                rows[key] = None
-                self._track_tombstone_row(key, 0, now)
+            self._prune_tombstone_rows(rows, now, retired_id_ttl_s)
             key = f"{RETIRED_PREFIX}{write_id.term:010}-{write_id.writes:012}"
             rows[key] = to_json(tombstones).encode()
             self._track_tombstone_row(key, len(tombstones), now)
         return rows
+
+    def _prune_tombstone_rows(self, rows: Rows, now: float, ttl_s: float) -> None:
+        """Add deletions to ``rows`` for the oldest tombstones, if expired or over the limit."""
+        for _ in range(min(MAX_PRUNED_ROWS, len(self._tombstone_rows))):
+            key, (seen_at, size) = next(iter(self._tombstone_rows.items()))
+            if now < seen_at + ttl_s and self._tombstone_count - size < MAX_TOMBSTONES:
+                break
+            rows[key] = None
+            self._track_tombstone_row(key, 0, now)
 
     def _track_tombstone_row(self, key: str, size: int, now: float) -> None:
         """Record a tombstone row's age and ID count for pruning. A ``size`` of 0 removes it."""
@@ -154,7 +153,7 @@ def split_records(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
             start = end
             size = 0
         end = group_end
-        size = size + group_size
+        size += group_size
     if records:
         yield records[start:]
 
@@ -177,10 +176,9 @@ def _atomic_groups(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
             # Another seat of the same grant adds only its index, of up to six digits.
             size += len("100000,")
         else:
-            grant = record.grant
-            size += ROW_OVERHEAD_BYTES + (
-                len((grant.holder_json + grant.nonce).encode()) if grant else 0
-            )
+            size += ROW_OVERHEAD_BYTES
+            if grant := record.grant:
+                size += len((grant.holder_json + grant.nonce).encode())
         last = record
     yield len(records), size
 
@@ -214,54 +212,48 @@ def changes_to_replace(etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, 
 def changes_to_merge(
     etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes], *, is_foreign: bool = False
 ) -> Rows:
-    """Return the changes that add the seats of a local ``copy`` to the table ``stored`` in etcd.
+    """Return the changes that merge a diverged local copy into the seat table in etcd.
 
-    This is used when the copy and etcd each have writes that the other lacks. Programs may be using
-    the seats of either table, so the holders of both are kept, even if that exceeds the license. If
-    both tables use the same seat number, the copy's holder gets another number. The master then
-    grants no seat of an overfull pool until enough have been returned.
+    Clients may be using seats from either table, so all holders are kept, even if that exceeds the
+    license. The master then denies checkouts until enough seats are checked in. A checkout is
+    dropped if the other table has its tombstone, so that the merge does not revive it.
 
-    A checkout that one table holds is dropped if the other table has recorded its return.
-
-    ``is_foreign`` says that the copy is from another cluster, such as a former single server. In
-    that case no checkout in etcd is dropped, and no borrowed seat in the copy is dropped.
+    ``is_foreign`` means that the copy is from another cluster, such as a standalone server. Its
+    tombstones are then ignored. Its borrowed seats are always kept, because a client holds one
+    until the cluster that issued it confirms the check-in.
     """
-    # Returned checkouts are dropped, or a copy from just before a return would bring the seat back.
-    # But a foreign copy's borrowed seat stays even if etcd has recorded its return: a client keeps
-    # its loan until the cluster that lent the seat has confirmed the return.
-    returned: Rows = {} if is_foreign else dict.fromkeys(_find_checked_in(etcd_rows, local_rows))
-    known = SeatTableCache()
-    known.apply_rows(
-        {key: value for key, value in etcd_rows.items() if key not in returned},
-        INITIAL_VERSION,
-        0.0,
-    )
-    added = {
-        key: _decode_seats(value)
-        for key, value in local_rows.items()
-        if key.startswith(HELD_PREFIX) and key not in etcd_rows
-    }
-    added = {
-        key: seats
-        for key, seats in added.items()
-        if not known.table.get_tombstone(key[len(HELD_PREFIX) :])
-        or (is_foreign and has_borrowed_seat(seats))
-    }
-    wanted = {(seat.feature, seat.index) for seats in added.values() for seat in seats}
-    indexes: dict[str, Iterator[int]] = {}
+    deletions: Rows = {} if is_foreign else dict.fromkeys(_find_checked_in(etcd_rows, local_rows))
+    remaining = {key: value for key, value in etcd_rows.items() if key not in deletions}
+    etcd_cache = SeatTableCache()
+    etcd_cache.apply_rows(remaining, INITIAL_VERSION, now=0.0)
+    new_checkouts = {}
+    for key, value in local_rows.items():
+        if key.startswith(HELD_PREFIX) and key not in etcd_rows:
+            seats = _decode_seats(value)
+            tombstone = etcd_cache.table.get_tombstone(key.removeprefix(HELD_PREFIX))
+            if not tombstone or (is_foreign and has_borrowed_seat(seats)):
+                new_checkouts[key] = seats
+    additions = _encode_without_conflicts(new_checkouts, etcd_cache.table)
+    return dict(_extend_ttls(etcd_rows, local_rows)) | deletions | additions
 
-    def placed(seat: SeatRecord) -> SeatRecord:
-        """Return ``seat``, with an unused seat number if etcd has another holder at its number."""
-        pool = seat.feature
-        if known.table.get_seat(pool, seat.index) is None:
+
+def _encode_without_conflicts(checkouts: Mapping[str, list[SeatRecord]], table: SeatTable) -> Rows:
+    """Encode checkouts to be merged into ``table``, renumbering seats that are already held."""
+    # A renumbered seat must not collide with another incoming seat either.
+    reserved = {(seat.feature, seat.index) for seats in checkouts.values() for seat in seats}
+    counters: dict[str, Iterator[int]] = {}
+
+    def relocate(seat: SeatRecord) -> SeatRecord:
+        feature = seat.feature
+        if table.get_seat(feature, seat.index) is None:
             return seat
-        unwanted = (
-            each for each in indexes.setdefault(pool, count()) if (pool, each) not in wanted
-        )
-        return replace(seat, index=next(i for i in unwanted if not known.table.get_seat(pool, i)))
+        indexes = counters.setdefault(feature, count())
+        index = next(indexes)
+        while (feature, index) in reserved or table.get_seat(feature, index):
+            index = next(indexes)
+        return replace(seat, index=index)
 
-    placed_rows = {key: _encode_seats(list(map(placed, seats))) for key, seats in added.items()}
-    return dict(_extend_ttls(etcd_rows, local_rows)) | returned | placed_rows
+    return {key: _encode_seats(list(map(relocate, seats))) for key, seats in checkouts.items()}
 
 
 def _extend_ttls(
@@ -274,9 +266,11 @@ def _extend_ttls(
     for key, value in etcd_rows.items():
         if key.startswith(HELD_PREFIX) and local_rows.get(key, value) != value:
             seats = _decode_seats(value)
-            local_ttl_s = require_grant(_decode_seats(local_rows[key])[0]).ttl_s
-            if local_ttl_s > require_grant(seats[0]).ttl_s:
-                grant = replace(require_grant(seats[0]), ttl_s=local_ttl_s)
+            # All seats of a checkout share one grant.
+            local_grant = require_grant(_decode_seats(local_rows[key])[0])
+            etcd_grant = require_grant(seats[0])
+            if local_grant.ttl_s > etcd_grant.ttl_s:
+                grant = replace(etcd_grant, ttl_s=local_grant.ttl_s)
                 yield key, _encode_seats([replace(seat, grant=grant) for seat in seats])
 
 
@@ -287,19 +281,16 @@ def _find_checked_in(
 
     Skips seats that are shared under ``DUP_GROUP``, since other clients may still be using them.
     """
-    dead = {
-        each
-        for key, ids in local_rows.items()
-        if key.startswith(RETIRED_PREFIX)
-        for each in from_json(ids)
-    }
+    checked_in_ids: set[str] = set()
+    for key, value in local_rows.items():
+        if key.startswith(RETIRED_PREFIX):
+            checked_in_ids.update(from_json(value))
     for key, value in etcd_rows.items():
-        is_dead = (
-            key.startswith(HELD_PREFIX)
-            and key[len(HELD_PREFIX) :].removeprefix(SUITE_PREFIX) in dead
-        )
-        if is_dead and not any(seat.grant and seat.grant.group for seat in _decode_seats(value)):
-            yield key
+        checkout_id = key.removeprefix(HELD_PREFIX).removeprefix(SUITE_PREFIX)
+        if key.startswith(HELD_PREFIX) and checkout_id in checked_in_ids:
+            is_shared = any(seat.grant and seat.grant.group for seat in _decode_seats(value))
+            if not is_shared:
+                yield key
 
 
 def _decode_seats(value: bytes) -> list[SeatRecord]:
