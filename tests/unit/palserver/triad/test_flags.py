@@ -31,11 +31,11 @@ def license_of(folder, *hosts):
 @pytest.mark.parametrize(
     "servers, flags, said",
     [
-        (3, "--etcd-program missing", "is not a program"),
-        (1, "--etcd http://HERE", "Leave out --etcd"),
-        (3, "--etcd HERE", "Write it as https://"),
-        (3, "--etcd http://HERE --etcd-ca missing.pem", "Write https://"),
-        (3, "--etcd https://HERE --etcd-cert missing.pem", "cannot use"),
+        (3, "--etcd-program missing", "not an executable"),
+        (1, "--etcd http://HERE", "Remove --etcd"),
+        (3, "--etcd HERE", "format https://"),
+        (3, "--etcd http://HERE --etcd-ca missing.pem", "Use https://"),
+        (3, "--etcd https://HERE --etcd-cert missing.pem", "cannot load"),
         (3, "--etcd http://HERE --etcd-login missing", "NAME:PASSWORD"),
     ],
 )
@@ -49,7 +49,7 @@ def test_run_refuses(tmp_path, servers, flags, said):
 
 
 @pytest.mark.parametrize(
-    "hosts, said", [("a", "needs no etcd"), ("a b this_host", "this_host"), ("a b ../c", "../c")]
+    "hosts, said", [("a", "not need etcd"), ("a b this_host", "this_host"), ("a b ../c", "../c")]
 )
 def test_the_license_must_name_three_hosts(tmp_path, capsys, hosts, said):
     """Their names become URLs and file names."""

@@ -16,7 +16,11 @@ def test_the_encoding_and_the_end_of_the_file_are_no_part_of_the_password(tmp_pa
 
 @pytest.mark.parametrize(
     "content, cause",
-    [(b"a:secret\nb:secret", "2 lines"), (b"a:secret\xfc", "encoding"), (b"secret", "no name")],
+    [
+        (b"a:secret\nb:secret", "2 lines"),
+        (b"a:secret\xfc", "encoding"),
+        (b"secret", "name or password"),
+    ],
 )
 def test_a_doubtful_login_is_refused_and_not_shown(tmp_path, content, cause):
     """Otherwise etcd would only say that it is wrong."""

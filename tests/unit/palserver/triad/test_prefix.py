@@ -34,7 +34,7 @@ def start(folder, servers=SERVERS, *, found=None):
 
 def meet(folder, *peers, **more):
     roster = ClusterState(local=OWN, other_servers={each.server: each for each in peers}, **more)
-    asyncio.run(start(folder, found=OLD)[1].note(roster))
+    asyncio.run(start(folder, found=OLD)[1].save_if_confirmed(roster))
 
 
 def test_the_prefix_is_remembered_once_a_peer_was_met_there(tmp_path):
@@ -77,8 +77,8 @@ def test_a_lone_server_moves_only_to_both_others(tmp_path, monkeypatch, peers, c
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.0)
     finder = start(tmp_path, found=NEW)[1]
-    monkeypatch.setattr(finder, "_list_folders", list_folders)
-    monkeypatch.setattr(finder, "_weigh", weigh)
+    monkeypatch.setattr(finder, "_list_prefixes", list_folders)
+    monkeypatch.setattr(finder, "_score_prefix", weigh)
     assert asyncio.run(finder.find(OWN, "")) == chosen
 
 
@@ -103,9 +103,9 @@ class _StoredFolders:
 
     def __init__(self, folders, prefix=None):
         self.folders, self.prefix = folders, prefix
-        self.keys = self.entries = lambda given: given
+        self.key_range = self.parse_entries = lambda given: given
 
-    def below(self, prefix):
+    def with_prefix(self, prefix):
         return _StoredFolders(self.folders, prefix)
 
     async def read(self, *_):
@@ -125,7 +125,7 @@ def choose(folder, monkeypatch, new, old, servers=SERVERS):
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.001)
     finder = KeyPrefixFinder(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
-    monkeypatch.setattr(finder, "_list_folders", list_folders)
+    monkeypatch.setattr(finder, "_list_prefixes", list_folders)
     return asyncio.run(finder.find(replace(OWN, server=servers[0], servers=servers), "ours"))
 
 

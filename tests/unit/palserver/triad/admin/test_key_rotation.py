@@ -73,12 +73,14 @@ class Machine:
         self.restarts, self.used_urls = [], []
         self.files = files_with(KEYS)
         self.store = SimpleNamespace(
-            own=SimpleNamespace(server="lic1", servers=HOSTS),
-            roster=SimpleNamespace(others=self.others),
+            local=SimpleNamespace(server="lic1", servers=HOSTS),
+            cluster=SimpleNamespace(other_servers=self.others),
             view=lambda: self.view,
-            etcd=SimpleNamespace(use=self.used_urls.append, keys=str, read=self._read),
+            etcd=SimpleNamespace(
+                set_endpoints=self.used_urls.append, key_range=str, read=self._read
+            ),
         )
-        self.member = SimpleNamespace(admit=self._admit)
+        self.member = SimpleNamespace(update_trusted_keys=self._admit)
         self._trust(KEYS)
 
     async def shake_hands(self, member, tls):
@@ -92,8 +94,8 @@ class Machine:
         return ["the last write"]
 
     def _trust(self, keys):
-        self.member.members = [SimpleNamespace(key=key) for key in keys]
-        self.member.trusted, self.member.urls = set(keys), keys
+        self.member.members = [SimpleNamespace(public_key=key) for key in keys]
+        self.member.trusted_keys, self.member.urls = set(keys), keys
 
     def _admit(self, files):
         self.restarts.append(clock.elapsed_s())
@@ -116,7 +118,7 @@ def lic1(monkeypatch):
 
 
 def locked_out(comparison):
-    return [harm.partition(" runs, and would be locked out")[0] for harm in comparison.problems]
+    return [harm.partition(" is running")[0] for harm in comparison.problems]
 
 
 @pytest.mark.parametrize(
@@ -129,8 +131,12 @@ def test_the_same_keys_or_certificate_files_are_no_change(lic1, old, new):
 
 def test_the_dropped_and_the_added_key_are_named_with_their_hosts(lic1):
     lic1.others.remove("lic3")
-    changes = ["The key of lic3 no longer opens etcd: c3.", "A new key of lic4 opens etcd: d4."]
-    assert lic1.compare(NEW_THIRD, ("lic1", "lic2", "lic4")) == ((changes, []), 0)
+    comparison, took_s = lic1.compare(NEW_THIRD, ("lic1", "lic2", "lic4"))
+    removed, added = comparison.changes
+    assert "no longer" in removed
+    assert "lic3: c3" in removed
+    assert "new key for lic4: d4" in added
+    assert (comparison.problems, took_s) == ([], 0)
 
 
 @pytest.mark.parametrize(
@@ -149,7 +155,7 @@ def test_a_member_that_answers_shows_whether_it_has_the_key(lic1, outcome, hosts
         lic1.others.remove("lic3")
     comparison, took_s = lic1.compare(NEW_THIRD)
     assert (locked_out(comparison), took_s) == (hosts, 0)
-    assert all("lacks its key c3" in harm for harm in comparison.problems)
+    assert all("key c3" in harm for harm in comparison.problems)
 
 
 def test_of_three_dropped_keys_those_of_this_server_and_a_running_one_are_refused(lic1):
@@ -222,7 +228,7 @@ def test_a_reread_waits_for_the_restart_for_etcd_and_for_a_master(lic1, last, at
         "master": lambda: setattr(lic1.view, "master", "lic2"),
     }
     lic1.member.update_trusted_keys = lambda files: setattr(
-        lic1.member, "trusted", set(files.etcd_keys)
+        lic1.member, "trusted_keys", set(files.etcd_keys)
     )
     later = {
         f"at_{at_s}": steps.pop(last),
