@@ -42,22 +42,19 @@ def replace_flags_with_ini_keys(text: str, settings: Settings) -> str:
 
 @contextmanager
 def reword_errors(settings: Settings) -> Iterator[None]:
-    """A context manager that rewords a PalError from its block to fit the server's setup.
+    """Re-raise a PalError with its text adapted to the server's setup.
 
-    When the server has a settings file, a flag such as ``--listen`` in the text becomes "listen in
-    palserver.ini". If a permission was denied, the text also gets the name of the account under
-    which the server runs. The error is then raised again.
+    Flags are replaced with INI keys where the settings file applies. Permission errors also name
+    the current account, because a service may be unable to read a file that the administrator can.
     """
     try:
         yield
     except PalError as error:
         message = replace_flags_with_ini_keys(error.message, settings)
-        # An administrator can read the file, and does not see why the service cannot.
-        if (
-            _caused_by_permission_error(error)
-            and (who := f" The account is {get_current_account()}.") not in message
-        ):
-            message += who
+        if _caused_by_permission_error(error):
+            account_hint = f" The current account is {get_current_account()}."
+            if account_hint not in message:
+                message += account_hint
         error.args = (message,)
         error.advice = replace_flags_with_ini_keys(error.advice, settings)
         raise

@@ -149,24 +149,26 @@ def merge_reloadable_settings(running: Settings, new: Settings) -> Settings:
 
 
 def diff_settings(old: Settings, new: Settings) -> dict[str, str]:
-    """Return each setting that differs, by its name, with a text like "from 30 to 45"."""
-    before, after = old.as_dict(), new.as_dict()
-    return {
-        name.replace(
-            "_", "-"
-        ): f"from {format_setting(before[name])} to {format_setting(after[name])}"
-        for name in before
-        if before[name] != after[name] and name != "config"
-    }
+    """Map the INI key of each changed setting to a description such as "from 30 to 45"."""
+    before = old.as_dict()
+    after = new.as_dict()
+    changes = {}
+    for name in before:
+        if before[name] != after[name] and name != "config":
+            key = name.replace("_", "-")
+            changes[key] = f"from {format_setting(before[name])} to {format_setting(after[name])}"
+    return changes
 
 
 def format_setting(value: object) -> str:
-    """Return the value of a setting as an administrator would write it."""
+    """Format a setting's value for use in a message."""
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, tuple):
         return " and ".join(map(str, value)) or "none"
-    return "the default" if value is None else f"{value:g}" if type(value) is float else str(value)
+    if value is None:
+        return "the default"
+    return f"{value:g}" if type(value) is float else str(value)
 
 
 def strip_directories(text: str, settings: Settings, *extra_paths: str | None) -> str:

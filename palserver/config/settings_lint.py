@@ -31,20 +31,19 @@ def is_bare_host(text: str) -> bool:
 
 
 def lint_settings(settings: Settings) -> Iterator[Alert]:
-    """Yield a warning for each ``alias``, ``etcd-prefix`` or ``state-dir`` that looks wrong."""
-    for word in settings.alias:
-        if not is_bare_host(word):
-            # Clients see the warning, and a URL may have a password.
-            shown = format_excerpt(re.sub(r"[^/]*@", "***@", word))
-            advice = "Write only the name, without a scheme, a port or a sign after it."
-            what = f'The alias "{shown}" is no host name, and has no effect.'
-            yield Alert(
-                kind="flags", text=f"{what} {_SEPARATE_LINES_ADVICE if '=' in word else advice}"
-            )
+    """Yield warnings about likely typos in ``alias``, ``etcd-prefix`` and ``state-dir``."""
+    for alias in settings.alias:
+        if not is_bare_host(alias):
+            # Clients can see the warning, so redact any credentials in a URL.
+            redacted = format_excerpt(re.sub(r"[^/]*@", "***@", alias))
+            advice = "Specify only the name, without a scheme, port or trailing punctuation."
+            if "=" in alias:
+                advice = _SEPARATE_LINES_ADVICE
+            problem = f'The alias "{redacted}" is not a valid host name and has no effect.'
+            yield Alert(kind="flags", text=f"{problem} {advice}")
     if _find_ini_assignment(settings.etcd_prefix or ""):
-        yield Alert(
-            kind="flags", text=f"Another setting is part of --etcd-prefix. {_SEPARATE_LINES_ADVICE}"
-        )
+        problem = "The value of --etcd-prefix contains another setting."
+        yield Alert(kind="flags", text=f"{problem} {_SEPARATE_LINES_ADVICE}")
     yield from lint_state_dir(settings)
 
 

@@ -71,16 +71,18 @@ class DebugLog(RotatingFileHandler):
             self._stderr.write(text)
 
     def reopen(self) -> None:
-        """Begin a new file if the open one was moved or deleted, as by logrotate."""
+        """Start a new log file if the current one was moved or deleted, as by logrotate."""
         with suppress(OSError):
             if self.stream and os.path.samestat(
                 os.fstat(self.stream.fileno()), Path(self.baseFilename).stat()
             ):
                 return
         with suppress(OSError):
-            old, self.stream, self._last_timestamp_hour = self.stream, self._open(), ()
-            if old:
-                old.close()
+            old_stream = self.stream
+            self.stream = self._open()
+            self._last_timestamp_hour = ()  # Begin the new file with a TIMESTAMP line.
+            if old_stream:
+                old_stream.close()
 
     def _add_timestamps(self, lines: Iterable[str]) -> str:
         now = time.localtime(time.time())

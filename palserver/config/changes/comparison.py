@@ -168,10 +168,9 @@ class ConfigSummary:
         ]
 
     def seat_count(self, feature: str, wall_s: float) -> int:
-        """Return how many seats of a feature are licensed at the time ``wall_s``."""
-        return sum(line.seats for line in self.valid_lines(feature, wall_s)) - self.shared.get(
-            feature, 0
-        )
+        """Return the feature's licensed seat count at ``wall_s``."""
+        total = sum(line.seats for line in self.valid_lines(feature, wall_s))
+        return total - self.shared.get(feature, 0)
 
     def covers_version(self, in_use: FeatureCheckouts, wall_s: float) -> bool:
         """Return whether the checked-out version is licensed at ``wall_s``."""
@@ -237,31 +236,26 @@ def assume_all_in_use(config: ConfigSummary) -> list[FeatureCheckouts]:
 def compare_configs(
     old: ConfigSummary, new: ConfigSummary, in_use: Collection[FeatureCheckouts], wall_s: float
 ) -> ConfigComparison:
-    """Return what changes, and who loses seats, if a server's ``new`` files replace the ``old``.
-
-    ``held`` are the present checkouts of each feature and version.
-    """
-    problems = [
-        *_find_lost_seats(old, new, in_use, wall_s),
-        *_find_lockouts(old, new, wall_s),
-    ]
-    if problems:  # a refusal is shown without the remarks on the files, which have this cause
+    """List the changes from ``old`` to ``new``, and any that revoke seats or lock clients out."""
+    problems = [*_find_lost_seats(old, new, in_use, wall_s), *_find_lockouts(old, new, wall_s)]
+    if problems:
+        # Add the likely root cause, because lint messages are not shown for rejected files.
         problems += [
-            f"The new line of {feature} is not served: {reason}."
+            f"The new license line for {feature} is not served: {reason}."
             for feature, reason in new.unserved.items()
             if feature in old.pools
         ]
     problems += [
-        f"The seats of {path} would be lost. {cause}"
-        for path, cause in new.left_out.items()
+        f"The seats licensed by {path} would be lost. {skip_reason}"
+        for path, skip_reason in new.left_out.items()
         if path in old.licenses
     ]
-    # The server's own certificate may replace one that was copied from another server.
-    is_mended = old.has_foreign_certificate and not new.has_foreign_certificate
+    # If the old certificate was issued for the wrong host, its names are expected to change.
+    fixes_name_mismatch = old.has_foreign_certificate and not new.has_foreign_certificate
     for purpose, certificate in new.certificates.items():
-        before = old.certificates.get(purpose)
+        previous = old.certificates.get(purpose)
         problems += _find_certificate_problems(
-            purpose, before, certificate, wall_s, may_rename=is_mended
+            purpose, previous, certificate, wall_s, ignore_names=fixes_name_mismatch
         )
     return ConfigComparison(list(_list_changes(old, new)), problems)
 
@@ -274,43 +268,66 @@ def list_reduced_features(old: ConfigSummary, new: ConfigSummary, wall_s: float)
 
 
 def _list_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[str]:
+    """Describe changes to licenses, options, certificates and access keys for the administrator."""
     yield from _list_license_changes(old, new)
     if old.rules != new.rules:
-        had, has = Counter(old.rules), Counter(new.rules)
-        added, gone = (has - had).total(), (had - has).total()
-        yield f"Options: {added} new line{'s' * (added != 1)}, {gone} gone."
-    if closed := [feature for feature in new.closed if feature not in old.closed]:
-        yield f"Options: nobody gets {abbreviate_names(closed)}."
+        old_rules = Counter(old.rules)
+        new_rules = Counter(new.rules)
+        added = (new_rules - old_rules).total()
+        removed = (old_rules - new_rules).total()
+        yield f"Options: {added} new line{'s' * (added != 1)}, {removed} removed."
+    if locked_out := [feature for feature in new.closed if feature not in old.closed]:
+        yield f"Options: all users are denied {abbreviate_names(locked_out)}."
     for purpose, certificate in new.certificates.items():
         yield from _list_certificate_changes(purpose, old.certificates.get(purpose), certificate)
-    if new.access_keys and (known := {*old.access_keys}) != (given := {*new.access_keys}):
-        yield f"Access keys: {len(given - known)} new, {len(known - given)} gone."
-    elif old.access_keys and not new.access_keys:
-        yield "Access keys: none, so everybody who reaches the server gets seats."
+    if new.access_keys:
+        old_keys = set(old.access_keys)
+        new_keys = set(new.access_keys)
+        if old_keys != new_keys:
+            added = len(new_keys - old_keys)
+            removed = len(old_keys - new_keys)
+            yield f"Access keys: {added} new, {removed} removed."
+    elif old.access_keys:
+        yield "Access keys: none. Anyone who can reach the server can check out seats."
 
 
 def _list_license_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[str]:
-    told: dict[str, Collection[str]] = {}
+    """Describe license changes: first servers, seats and signing keys, then all other fields."""
+    # The fields that the final field-by-field diff must not repeat, by feature or line label.
+    reported: dict[str, Collection[str]] = {}
     if old.servers != new.servers:
         yield f"SERVER lines: from {old.servers} to {new.servers}."
-        # When a machine is replaced, the others move up, and keep their host IDs and keys.
-        subjects = [f"SERVER {number}" for number in (1, 2, 3)]
-        known = {_get_machine_identity(old, subject) for subject in subjects}
-        for subject in subjects:
-            is_known = _get_machine_identity(new, subject) in known
-            told[subject] = ("host", "port", "hostid", "key") if is_known else ("host", "port")
+        reported |= _list_redundant_server_fields(old, new)
     for feature in {**old.pools, **new.pools}:
-        before, after = (_format_seats(each, feature) for each in (old, new))
+        before = _format_seats(old, feature)
+        after = _format_seats(new, feature)
         if before != after:
             yield f"{feature}: from {before} to {after}."
-            told[feature] = SEAT_AND_DATE_FIELDS
+            reported[feature] = SEAT_AND_DATE_FIELDS
         if feature in old.pools and feature in new.pools:
             keys = [key[:16] or "nobody" for key in new.signers[feature]]
             if old.signers[feature] != new.signers[feature]:
                 yield f"{feature}: now signed by {' and '.join(keys)}."
     if old.terms is not None and new.terms is not None and old.terms != new.terms:
-        for subject in {**old.terms, **new.terms}:
-            yield from describe_line_changes(subject, old.terms, new.terms, told.get(subject, ()))
+        for label in {**old.terms, **new.terms}:
+            yield from describe_line_changes(label, old.terms, new.terms, reported.get(label, ()))
+
+
+def _list_redundant_server_fields(
+    old: ConfigSummary, new: ConfigSummary
+) -> dict[str, Collection[str]]:
+    """Return the SERVER line fields to omit from a diff that already lists the new addresses.
+
+    Replacing one machine can shift the others to different lines. Their host IDs and keys have only
+    moved, so they are omitted too.
+    """
+    labels = [f"SERVER {number}" for number in (1, 2, 3)]
+    old_machines = {_get_machine_identity(old, label) for label in labels}
+    redundant: dict[str, Collection[str]] = {}
+    for label in labels:
+        is_known = _get_machine_identity(new, label) in old_machines
+        redundant[label] = ("host", "port", "hostid", "key") if is_known else ("host", "port")
+    return redundant
 
 
 def _get_machine_identity(config: ConfigSummary, label: str) -> tuple[str | None, ...]:
@@ -345,14 +362,22 @@ def _list_certificate_changes(
 
 
 def _format_seats(config: ConfigSummary, feature: str) -> str:
+    """Format a feature's seats for a change report: "5 seats (version 2.0, until 2031-03-01)"."""
     counts = Counter[str]()
     for line in config.pools.get(feature, ()):
+        # The formatter takes an exclusive end time, so add a second to get the first valid day.
         start = f"from {format_expiry_date(line.from_s + 1)}, " if line.from_s > 0 else ""
-        end = format_expiry_date(line.until_s)
-        counts[f"{line.version}, {start}{'until ' * end[0].isdigit()}{end}"] += line.seats
-    parts = [f"{n} seat{'s' * (n != 1)} (version {terms})" for terms, n in sorted(counts.items())]
-    if shared := config.shared.get(feature):
-        return f"{counts.total() - shared} at a time, out of {' and '.join(parts)}"
+        expiry = format_expiry_date(line.until_s)
+        if expiry[0].isdigit():  # A date rather than "permanent".
+            expiry = f"until {expiry}"
+        counts[f"{line.version}, {start}{expiry}"] += line.seats
+    parts = [
+        f"{count} seat{'s' * (count != 1)} (version {details})"
+        for details, count in sorted(counts.items())
+    ]
+    # Seats from overlapping licenses do not add up.
+    if overlap := config.shared.get(feature):
+        return f"{counts.total() - overlap} at a time, out of {' and '.join(parts)}"
     return " and ".join(parts) or "no seats"
 
 
@@ -373,9 +398,9 @@ def _find_lost_seats(
         else:
             continue
         unnamed = usage.checkouts - len(usage.holders)
-        names = ", ".join(dict.fromkeys(usage.holders)) + (
-            f" and {unnamed} more" if unnamed else ""
-        )
+        names = ", ".join(dict.fromkeys(usage.holders))
+        if unnamed:
+            names += f" and {unnamed} more"
         yield f"{names or 'Applications'} would lose {feature}: {reason}."
 
 
@@ -388,20 +413,30 @@ def _has_new_signing_key(old: ConfigSummary, new: ConfigSummary, feature: str) -
 
 
 def _find_lockouts(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> Iterator[str]:
-    """Yield a sentence for each change after which nobody would get a seat of a feature."""
-    working = [feature for feature in old.pools if old.valid_lines(feature, wall_s)]
-    kept = [feature for feature in working if feature in new.pools]
-    if ended := [feature for feature in kept if not new.valid_lines(feature, wall_s)]:
-        yield f"Nobody would get {abbreviate_names(ended)}: the new license has ended, or has not started."
-    elif working and not any(new.valid_lines(feature, wall_s) for feature in new.pools):
-        yield "Nobody would get a seat: the new files have no valid line that is served."
-    usable = [feature for feature in new.pools if new.valid_lines(feature, wall_s)]
-    if usable and {*usable} <= {*new.closed} and not {*working} <= {*old.closed}:
-        yield f"Nobody would get a seat. {new.closed[usable[0]]}"
-    if unsigned := [f for f in kept if all(old.signers[f]) and not all(new.signers[f])]:
+    """Yield a message for each change that would make a working feature unavailable to everyone."""
+    valid_before = [feature for feature in old.pools if old.valid_lines(feature, wall_s)]
+    retained = [feature for feature in valid_before if feature in new.pools]
+    expired = [feature for feature in retained if not new.valid_lines(feature, wall_s)]
+    valid_after = [feature for feature in new.pools if new.valid_lines(feature, wall_s)]
+    if expired:
         yield (
-            f"{abbreviate_names(unsigned)} would lose the publisher's signature, so applications that check"
-            " it would get no seat. Is the file complete?"
+            f"{abbreviate_names(expired)} would become unavailable: the new license has expired or"
+            " is not yet valid."
+        )
+    elif valid_before and not valid_after:
+        yield "All checkouts would be denied: the new files contain no usable license line."
+
+    # ``closed`` maps each feature that the options file denies to all users to the reason.
+    all_denied = valid_after and set(valid_after) <= set(new.closed)
+    if all_denied and not set(valid_before) <= set(old.closed):
+        yield f"All checkouts would be denied. {new.closed[valid_after[0]]}"
+
+    # An empty signer marks an unsigned line.
+    unsigned = [name for name in retained if all(old.signers[name]) and not all(new.signers[name])]
+    if unsigned:
+        yield (
+            f"{abbreviate_names(unsigned)} would no longer be signed, so checkouts would fail in"
+            " applications that verify signatures. Check that the license file is complete."
         )
 
 
@@ -411,24 +446,25 @@ def _find_certificate_problems(
     new: CertificateSummary,
     wall_s: float,
     *,
-    may_rename: bool,
+    ignore_names: bool,
 ) -> Iterator[str]:
-    """Yield the reason why no connection would succeed with the certificate ``new``, if any.
+    """Yield the reason, if any, why replacing a certificate would break every connection.
 
-    For example, it has expired, or it has no host name in common with the ``old`` certificate. If
-    ``may_rename`` is true, the host names are not compared. ``use`` is ``TLS`` for the certificate
-    that clients see, or ``etcd``.
+    ``purpose`` is ``TLS`` for the server certificate, or ``etcd`` for the etcd client certificate.
     """
     if old is None or old.digest == new.digest:
         return
-    what = f"No connection would succeed: the new {purpose} certificate"
+    prefix = f"All connections would fail: the new {purpose} certificate"
+    required_usage = "servers" if purpose == "TLS" else "clients"
     if wall_s >= new.until_s:
-        yield f"{what} expired on {format_expiry_date(new.until_s)}."
+        yield f"{prefix} expired on {format_expiry_date(new.until_s)}."
     elif wall_s < new.from_s and wall_s < old.until_s:
-        yield f"{what} is not valid before {format_expiry_date(new.from_s + 1)}."
-    elif purpose == "TLS" and old.names and not (may_rename or new.shares_name(old)):
-        yield f"{what} is for {abbreviate_names(new.names) or 'no name'}, not for {abbreviate_names(old.names)}."
-    elif (side := "servers" if purpose == "TLS" else "clients") in {*old.sides} - {*new.sides}:
-        yield f"{what} is not for {side}, as its extended key usage says."
+        yield f"{prefix} is not valid before {format_expiry_date(new.from_s + 1)}."
+    elif purpose == "TLS" and old.names and not (ignore_names or new.shares_name(old)):
+        new_names = abbreviate_names(new.names) or "no host name"
+        old_names = abbreviate_names(old.names)
+        yield f"{prefix} covers {new_names}, but the previous one covered {old_names}."
+    elif required_usage in set(old.sides) - set(new.sides):
+        yield f"{prefix} is not valid for {required_usage}, according to its extended key usage."
     elif old.has_intermediate and not new.has_intermediate and new.issuer == old.issuer:
-        yield f"{what} lacks the certificate of its issuer. Use the full chain, as before."
+        yield f"{prefix} is missing its intermediate certificate. Use the full chain."

@@ -75,18 +75,15 @@ class ConfigHistory:
             self._saved_json = json.dumps(stored)
 
     def recent_triad(self, wall_s: float) -> str:
-        """Return the SERVERNAME of the triad in which this server last served; empty if none.
+        """Return the server list of the last triad that this server was in, or "" if none.
 
-        The result is also empty once the server has run as a single server for a day. By then its
-        clients are assumed to have been redirected from the triad's names.
+        After a day as a standalone server, clients are assumed to have been redirected, and the
+        triad is no longer reported.
         """
         if self.last and _is_triad(self.last.config):
             return self.last.config.servers
-        return (
-            self._last_triad_servers
-            if wall_s < self._standalone_since_s + WARNING_DURATION_S
-            else ""
-        )
+        is_recent = wall_s < self._standalone_since_s + WARNING_DURATION_S
+        return self._last_triad_servers if is_recent else ""
 
     def alerts(
         self,
@@ -125,6 +122,7 @@ class ConfigHistory:
         ]
         self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
         if self.last and _is_triad(self.last.config) and not _is_triad(current):
+            # The server has left its cluster, whose addresses clients may still be using.
             self._last_triad_servers = self.last.config.servers
             self._standalone_since_s = wall_s
         self.last = ConfigSnapshot(current, usage)
@@ -143,23 +141,19 @@ class ConfigHistory:
     def _list_baselines(
         self, replaced: ConfigSnapshot | None, current: ConfigSummary, wall_s: float
     ) -> list[ConfigSnapshot]:
-        """Return the summaries of earlier files to compare with the ``served`` files, for warnings.
+        """Return the earlier configurations to compare ``current`` with when generating warnings.
 
-        The list has the stored summaries that caused a warning before. It ends with ``change``, the
-        summary of the files that were just replaced, unless that is None.
+        These are the ones with outstanding warnings, followed by the one just ``replaced``.
         """
         if replaced is None:
             return self.unconfirmed
-        replaced = replaced._replace(
-            usage=replaced.usage._replace(recent_triad=self.recent_triad(wall_s))
-        )
-        recent = [
-            snapshot
-            for snapshot in self.unconfirmed
-            if wall_s < snapshot.until_s + WARNING_DURATION_S
-        ]
-        if any(_is_equivalent(snapshot.config, current, wall_s) for snapshot in recent):
-            # The administrator has put the earlier files back. The clients still fit those.
+        usage = replaced.usage._replace(recent_triad=self.recent_triad(wall_s))
+        replaced = replaced._replace(usage=usage)
+        recent = [old for old in self.unconfirmed if wall_s < old.until_s + WARNING_DURATION_S]
+        is_rollback = any(_is_equivalent(old.config, current, wall_s) for old in recent)
+        if is_rollback:
+            # Clients still match the restored configuration. Backdate the snapshot to suppress
+            # the time-limited warnings about reconfiguring them.
             replaced = replaced._replace(until_s=0.0)
         return [*self.unconfirmed, replaced]
 

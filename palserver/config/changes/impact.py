@@ -65,35 +65,27 @@ def assess_change(
     previous_servers: PreviousServerGroups,
     wall_s: float,
 ) -> ChangeImpact:
-    """Say what a server's new license, options or certificates do to seats and to clients.
+    """Predict how a configuration change affects seats and clients, without applying it.
 
-    Args:
-        before: A summary of the files that the server last served; None if they are unknown.
-        after: A summary of the new files.
-        use: The present checkouts, and whether some clients connect without TLS.
-        others: The present status of the former servers.
-        wall_s: The present time, in seconds since 1970.
+    ``before`` is None if the old configuration is unknown. ``previous_servers`` are servers from an
+    earlier license that are still running, and could grant the same seats (split-brain).
     """
-    changes, problems = (
-        compare_configs(before, after, usage.held, wall_s) if before else ConfigComparison([], [])
-    )
-    warnings = []
+    comparison = ConfigComparison([], [])
+    warnings: list[str] = []
     if before:
-        warnings = [
-            *_warn_about_new_addresses(before, after, usage),
-            *_warn_about_tls_change(before, after, usage),
-        ]
+        comparison = compare_configs(before, after, usage.held, wall_s)
+        warnings += _warn_about_new_addresses(before, after, usage)
+        warnings += _warn_about_tls_change(before, after, usage)
     warnings += [
-        f"{server.node} has had the same seats as this server, and still runs with another license."
-        " If this server has the right license, run `palserver service --uninstall` there."
-        " Otherwise put the right license back here, and restart."
+        f"{server.node} previously served the same seats and is still running with a different"
+        " license. If this server's license is correct, run `palserver service --uninstall` on"
+        " that machine. Otherwise, restore the correct license on this server and restart it."
         for server in (*previous_servers.starting, *previous_servers.idle)
     ]
     if previous_servers.competing:
         warnings.append(format_split_brain_warning(previous_servers.competing))
-    return ChangeImpact(
-        changes, problems, warnings, format_blocked_reason(previous_servers.blocking)
-    )
+    blocked_reason = format_blocked_reason(previous_servers.blocking)
+    return ChangeImpact(comparison.changes, comparison.problems, warnings, blocked_reason)
 
 
 def format_split_brain_warning(servers: Sequence[ServerStatus]) -> str:
@@ -127,30 +119,31 @@ def format_blocked_reason(servers: Sequence[ServerStatus]) -> str:
 def _warn_about_new_addresses(
     before: ConfigSummary, after: ConfigSummary, usage: ClientUsage
 ) -> Iterator[str]:
-    """Warn if the new license gives the primary or secondary a name that clients do not know.
-
-    Running programs would lose their seats as soon as that server is master.
-    """
+    """Warn if a server that can become master has an address that clients do not know yet."""
     old = before.servers.split(",")
     new = after.servers.split(",")
-    known = [*old, *usage.recent_triad.split(",")] if len(old) == 1 and usage.recent_triad else old
-    # A single server that grows to three needs a new name as its secondary.
-    places = zip(("primary", "secondary")[: len(old)], new, strict=False)
-    unknown = {role: name for role, name in places if not matches_any_server(name, known)}
-    # A swap with the tertiary is no remedy if another new name could then become master.
-    can_swap = len(unknown) == 1 and matches_any_server(new[-1], known)
-    swap = " Or make that machine the tertiary, which is never master." if can_swap else ""
+    known = old
+    if len(old) == 1 and usage.recent_triad:
+        known = [*old, *usage.recent_triad.split(",")]
+    # When a single server grows to three, a new secondary is unavoidable, so it is not checked.
+    roles = ("primary",) if len(old) == 1 else ("primary", "secondary")
+    candidates = zip(roles, new, strict=False)
+    unknown = {role: name for role, name in candidates if not matches_any_server(name, known)}
+    swap_hint = ""
+    # Swapping with the tertiary helps only if that leaves no unknown master candidate.
+    if len(unknown) == 1 and matches_any_server(new[-1], known):
+        swap_hint = " Alternatively, make that machine the tertiary, which never becomes master."
     for role, name in unknown.items():
         if len(new) == 1:
             yield (
-                f"{name} is a new name. Programs that know only {before.servers} lose their seats."
-                f" They must be redirected first: `palclient redirect --to {name}`."
+                f"{name} is a new address. Clients configured only for {before.servers} will lose"
+                f" their seats. Redirect them first: `palclient redirect --to {name}`."
             )
         else:
             yield (
-                f"{name} is a new name, and is the {role}. Programs that know only {before.servers}"
-                " lose their seats as soon as it is master. Redirect the clients first:"
-                f" `palclient redirect --to {after.servers}`.{swap}"
+                f"{name} is a new address for the {role}. When it becomes master, clients"
+                f" configured only for {before.servers} will lose their seats. Redirect them"
+                f" first: `palclient redirect --to {after.servers}`.{swap_hint}"
             )
 
 

@@ -70,45 +70,57 @@ def _extract_fields(line: FeatureLine | PackageLine | ServerLine | VendorLine) -
 def describe_line_changes(
     subject: str, old: LinesBySubject, new: LinesBySubject, already_reported: Collection[str]
 ) -> Iterator[str]:
-    """Yield a sentence for each changed license line of a ``subject``, such as a feature.
+    """Yield a readable diff of the license lines for ``subject``, such as a feature name.
 
-    For example: "F: the new line lacks BORROW=48." Each line that only ``new`` has is compared with
-    the most similar line in ``old``, preferably with a line that was removed. ``told`` has the
-    keywords to leave out, because the caller has already reported their change.
+    For example: "F: the new line is missing BORROW=48." Each new line is compared with the most
+    similar old line, preferably a removed one. Fields in ``already_reported`` are skipped.
     """
-    before, after = old.get(subject, ()), new.get(subject, ())
+    before = old.get(subject, ())
+    after = new.get(subject, ())
     added = [line for line in after if line not in before]
-    gone = [line for line in before if line not in after]
+    removed = [line for line in before if line not in after]
     if not before:
-        yield from [] if already_reported else [f"{subject}: a new line."]
+        if not already_reported:
+            yield f"{subject}: a new line."
         return
+    adjective = "new" if removed else "added"
     for line in added[:MAX_COMPARED_LINES]:
-        # Compared with an add-on, a renewal that lacks the terms of its order would look complete.
-        same_kind = [each for each in gone or before if each.get("kind") == line.get("kind")]
-        like = (same_kind or gone or before)[-MAX_COMPARED_LINES:]
-        if words := min(
-            (list(_list_differences(each, line, already_reported)) for each in like), key=len
-        ):
-            yield escape_unprintable(
-                f"{subject}: the {'new' if gone else 'added'} line {'; '.join(words)}."
-            )
+        if differences := _diff_against_closest(line, removed or before, already_reported):
+            yield escape_unprintable(f"{subject}: the {adjective} line {'; '.join(differences)}.")
     if len(added) > MAX_COMPARED_LINES:
         yield f"{subject}: {len(added) - MAX_COMPARED_LINES} more new lines."
-    if (fewer := len(gone) - len(added)) > 0 and not already_reported:
-        yield f"{subject}: {fewer} line{'s' * (fewer != 1)} gone."
+    net_removed = len(removed) - len(added)
+    if net_removed > 0 and not already_reported:
+        yield f"{subject}: {net_removed} line{'s' * (net_removed != 1)} removed."
 
 
-def _list_differences(old: LineFields, new: LineFields, told: Collection[str]) -> Iterator[str]:
+def _diff_against_closest(
+    line: LineFields, old_lines: Sequence[LineFields], ignored: Collection[str]
+) -> list[str]:
+    """Return how a license line differs from the most similar of ``old_lines``."""
+    # Prefer lines of the same kind. Comparing a renewal with an add-on instead of the original
+    # license could hide keywords that the renewal has dropped.
+    same_kind = [old for old in old_lines if old.get("kind") == line.get("kind")]
+    candidates = (same_kind or old_lines)[-MAX_COMPARED_LINES:]
+    return min((list(_list_differences(old, line, ignored)) for old in candidates), key=len)
+
+
+def _list_differences(old: LineFields, new: LineFields, ignored: Collection[str]) -> Iterator[str]:
+    """Yield a phrase such as "has BORROW=24, not 48" for each changed field of a license line."""
+
     def quote(value: str) -> str:
         return f'"{value}"' if " " in value else value
 
-    def show(line: LineFields, name: str) -> str:
-        return f"{name}{'=' if name.isupper() else ' '}{quote(line[name])}" if line[name] else name
+    def format_field(line: LineFields, name: str) -> str:
+        if not line[name]:
+            return name
+        separator = "=" if name.isupper() else " "
+        return f"{name}{separator}{quote(line[name])}"
 
-    for name in sorted({*old, *new}.difference(told)):
+    for name in sorted({*old, *new}.difference(ignored)):
         if name not in new:
-            yield f"lacks {show(old, name)}"
+            yield f"is missing {format_field(old, name)}"
         elif name not in old:
-            yield f"has {show(new, name)}"
+            yield f"has {format_field(new, name)}"
         elif old[name] != new[name]:
-            yield f"has {show(new, name)}, not {quote(old[name]) or name}"
+            yield f"has {format_field(new, name)}, not {quote(old[name]) or name}"

@@ -79,20 +79,16 @@ def plan_reread(running: LoadedFiles, load: FileLoader, flags: Sequence[str] = (
 
 
 def _validate_for_restart(current: Settings, new: Settings, restart_files: LoadedFiles) -> None:
-    """Raise ConfigError if the server would serve nobody after a restart with edited settings.
-
-    ``now`` are the settings in force, ``wanted`` the edited settings, and ``restart`` the files
-    that the next start would read.
-    """
+    """Raise ConfigError if the edited settings would leave the server unusable after a restart."""
     if new.node != current.node:
-        # A running server keeps its SERVER line, but a start chooses one by this setting.
-        find_local_server_line(
-            restart_files.license, get_local_hostids(restart_files.license), new.node
-        )
-    # `compare` judges only a certificate that replaces another one.
+        # --node is only used at startup, so check now that it matches a SERVER line.
+        license_file = restart_files.license
+        find_local_server_line(license_file, get_local_hostids(license_file), new.node)
+    # Check the certificate if TLS is being enabled. `compare_configs` checks replacements.
     certificate = None if current.tls_cert else restart_files.certificates.get("TLS")
     if certificate and clock.wall_s() >= certificate.until_s:
+        expiry_date = format_expiry_date(certificate.until_s)
         raise ConfigError(
-            f"{new.tls_cert}: the TLS certificate expired on {format_expiry_date(certificate.until_s)}.",
-            advice="Get a new one before you restart the server.",
+            f"{new.tls_cert}: the TLS certificate expired on {expiry_date}.",
+            advice="Renew it before restarting the server.",
         )

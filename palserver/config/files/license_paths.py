@@ -30,18 +30,19 @@ def save_license_paths(state_dir: Path, paths: Collection[str]) -> None:
 
 
 def find_last_good_licenses(settings: Settings) -> list[Path]:
-    """Return the paths of the license files that the server last served, from ``licenses.json``.
+    """Return the last active license files, as a fallback if a newly added file is invalid.
 
-    Files that were put into a license folder since then are thus left out. The list is empty if a
-    remembered file is gone from its folder, or if ``--license`` now names other files. Raises
-    ConfigError.
+    The list is empty if one of them has been removed from its directory, or if ``--license`` now
+    names different files. Raises ConfigError.
     """
-    served = read_license_paths(settings.state_dir)
-    found = []
+    last_good = read_license_paths(settings.state_dir)
+    available = []
     for path in map(str, settings.licenses):
-        is_folder = os.path.isdir(path)  # noqa: PTH112 - that of Path may raise
-        found += [each for each in list_licenses(path) if each in served] if is_folder else [path]
-    return list(map(Path, found)) if served == {*found} else []
+        if os.path.isdir(path):  # noqa: PTH112 - Path.is_dir may raise
+            available += [file for file in list_licenses(path) if file in last_good]
+        else:
+            available.append(path)
+    return list(map(Path, available)) if last_good == set(available) else []
 
 
 def read_license_paths(state_dir: Path) -> set[str]:

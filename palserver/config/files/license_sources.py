@@ -184,22 +184,25 @@ def _summarize_error(error: ConfigError) -> str:
 
 
 def _raise_for_errors(validation: ValidationResult) -> None:
-    """Raise LicenseFileError that lists the first few errors of the files, if there are any."""
+    """On failure, raise LicenseFileError with the first few errors and suitable advice."""
     errors = validation.errors
     if not errors:
         return
     first = errors[0]
-    if all(each.problem.advice == RESTORE_ADVICE for each in errors):
-        where = f"{first.path}, line {first.problem.line}"
-        what = f"{where}: {first.problem.message} ({BAD_SIGNATURE})"
-        raise LicenseFileError(what, path=first.path, advice=RESTORE_ADVICE)
-    what = "\n".join(f"{each.path}, {each.problem}" for each in errors[:MAX_ERRORS_SHOWN])
-    if others := [Path(e.path or "").name for e in errors if e.problem.advice == OTHER_SERVERS]:
-        advice = (
-            f"Take {abbreviate_names(others)} away, unless those are the servers that you want."
-        )
-        error = ServerLineMismatchError(what, path=first.path, advice=advice)
-        error.remaining_servers = validation.license.servers
-        raise error
-    advice = "Correct the file; `palclient license lint` checks it."
-    raise LicenseFileError(what, path=first.path, advice=advice)
+    only_signature_errors = all(error.problem.advice == RESTORE_ADVICE for error in errors)
+    if only_signature_errors:
+        location = f"{first.path}, line {first.problem.line}"
+        message = f"{location}: {first.problem.message} ({BAD_SIGNATURE})"
+        raise LicenseFileError(message, path=first.path, advice=RESTORE_ADVICE)
+    message = "\n".join(f"{error.path}, {error.problem}" for error in errors[:MAX_ERRORS_SHOWN])
+    files_for_other_servers = [
+        Path(error.path or "").name for error in errors if error.problem.advice == OTHER_SERVERS
+    ]
+    if files_for_other_servers:
+        names = abbreviate_names(files_for_other_servers)
+        advice = f"Remove {names}, unless you intend to use the servers listed there."
+        mismatch = ServerLineMismatchError(message, path=first.path, advice=advice)
+        mismatch.remaining_servers = validation.license.servers
+        raise mismatch
+    advice = "Correct the file, and check it with `palclient license lint`."
+    raise LicenseFileError(message, path=first.path, advice=advice)

@@ -264,9 +264,8 @@ def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedF
             if last_good := find_last_good_licenses(settings):
                 files = _load_files(settings, running, last_good)
                 if isinstance(error, ServerLineMismatchError):
-                    error.advice += (
-                        f" Then {_advise_reread_or_restart(files, error.remaining_servers)}."
-                    )
+                    next_step = _advise_reread_or_restart(files, error.remaining_servers)
+                    error.advice += f" Then {next_step}."
                 return replace(files, load_error=error)
         raise
 
@@ -371,20 +370,18 @@ def _get_rejection_advice(
 
 
 def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
-    """Return the settings, with the values filled in that depend on the server's ``files``. Blocks.
+    """Return ``settings`` with the defaults that depend on the loaded files filled in. Blocks.
 
-    ``server_key`` becomes the path of the server's private key, which may have been found beside
-    the license. ``with_etcd`` is copied from the settings in ``files``. An unset ``listen`` may
-    become ``0.0.0.0``, if the server's host name resolves only to a loopback address that other
-    computers cannot reach.
+    A private key discovered next to the license becomes a setting, so that reloads keep using it.
+    ``listen`` may default to ``0.0.0.0`` if the host name resolves only to loopback.
     """
     with_etcd = files.settings.with_etcd
-    # Listen on all addresses only if server.pem was found beside the license, or if the server runs
-    # its own etcd member. Any other server may have been set up with an older release, and must not
-    # become reachable by an upgrade.
-    is_widened = not settings.listen and (with_etcd or files.key_path != settings.server_key)
-    listen = choose_wildcard_address(files.server) if is_widened else settings.listen
-    # A key that was found beside the license becomes a setting, so that a reread keeps using it.
+    is_key_discovered = files.key_path != settings.server_key
+    listen = settings.listen
+    # Only newer installations use managed etcd or key discovery. An upgrade must not expose an
+    # older, loopback-only installation to the network.
+    if not listen and (with_etcd or is_key_discovered):
+        listen = choose_wildcard_address(files.server)
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
 
@@ -455,29 +452,34 @@ def _check_certificate_names(
     host = get_server_host(server)
     if certificate and not any(map(certificate.matches_host, (host, *settings.alias))):
         yield (
-            f"The TLS certificate covers {abbreviate_names(certificate.names) or 'no host name'}"
-            f" instead of {host} or an alias, so clients that use this server's name cannot"
-            " connect. Install the correct certificate and run `palserver reread`. If clients"
-            " connect using a name in the current certificate, add --alias NAME."
+            f"The TLS certificate does not cover {host} or any alias, so clients that use this"
+            " server's name cannot connect. It covers"
+            f" {abbreviate_names(certificate.names) or 'no host name'}. Install the correct"
+            " certificate and run `palserver reread`. If clients connect using a name in the"
+            " current certificate, add --alias NAME."
         )
 
 
 def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None) -> Iterator[str]:
+    """Warn if access rules are not applied because an options file is ignored, empty or garbled."""
     if options is None:
-        yield from (
-            f"{cause} {_NO_RULES_ADVICE}" for cause in explain_ignored_options(licenses, None)
-        )
+        for cause in explain_ignored_options(licenses, None):
+            yield f"{cause} {_NO_RULES_ADVICE}"
         return
     for cause in explain_ignored_options(licenses, options.path):
         yield f"{cause} Move any rules into the options file, and run `palserver reread`."
+    name = Path(options.path or "").name
     if not options.text.strip():
-        name = Path(options.path or "").name
         yield f"No access rules are in effect: {name} is empty. {_NO_RULES_ADVICE}"
-    elif joined := [str(each.line) for each in options.problems if each.message == LOST_LINE_ENDS]:
+        return
+    joined_lines = [
+        str(problem.line) for problem in options.problems if problem.message == LOST_LINE_ENDS
+    ]
+    if joined_lines:
         yield (
-            f"{Path(options.path or '').name} has lost line ends, so the options inside line"
-            f" {abbreviate_names(joined)} are not in force. Put each option on a line of its own, and run"
-            " `palserver reread`. A # directly before an option turns it off."
+            f"{name} is missing line breaks, so the options embedded in line"
+            f" {abbreviate_names(joined_lines)} are ignored. Put each option on its own line and"
+            " run `palserver reread`. To disable an option, put # directly before it."
         )
 
 
@@ -499,14 +501,14 @@ def _load_signer(
     if path is None:
         return None
     key = read_key(str(path))
-    if key.public.hex() != server.key:
+    public_key = key.public.hex()
+    if public_key != server.key:
         raise ConfigError(
-            f"{path}: line {server.line} of {license_file.path} does not have KEY={key.public.hex()}.",
-            advice="Use the key that matches the license, or send this public key to the publisher.",
+            f"{path}: line {server.line} of {license_file.path} does not have KEY={public_key}.",
+            advice="Use the matching private key, or send this public key to the publisher.",
         )
-    return ResponseSigner(
-        key=key.private, license_text=format_client_license(license_file, utc_day(wall_s))
-    )
+    client_text = format_client_license(license_file, utc_day(wall_s))
+    return ResponseSigner(key=key.private, license_text=client_text)
 
 
 def _load_tls_context(

@@ -39,23 +39,23 @@ class OptionsFileTracker:
                 write_json(self._path, {"version": FORMAT_VERSION, "options": name})
 
     def alerts(self, files: LoadedFiles) -> Iterator[Alert]:
-        """Yield a warning if the server had an options file with rules, and ``files`` have none."""
-        if not self._last_file_name or files.has_options:
+        """Warn if the options file has disappeared, which silently disables its access rules."""
+        name = self._last_file_name
+        if not name or files.has_options:
             return
-        cause, remedy = "has vanished or is empty", "Restore it"
-        # After a license with another vendor name, the file is still there under its old name.
-        usual = (
-            [] if files.options else list(map(Path, list_options_files(files.sources.licenses)[1]))
-        )
-        for path in usual:
-            with suppress(OSError):
-                if (
-                    path.name != self._last_file_name
-                    and (path.parent / self._last_file_name).is_file()
-                ):
-                    cause, remedy = "is no longer read", f"Rename it to {path.name}"
+        problem = "is missing or empty"
+        advice = "Restore it"
+        if not files.options:
+            # The default file name comes from the license's vendor name. If that has changed, the
+            # file may still exist under its old name.
+            _, default_paths = list_options_files(files.sources.licenses)
+            for path in map(Path, default_paths):
+                with suppress(OSError):
+                    if path.name != name and (path.parent / name).is_file():
+                        problem = "is no longer read"
+                        advice = f"Rename it to {path.name}"
         text = (
-            f"The options file {self._last_file_name} {cause}, which ends its rules. {remedy}, and run"
-            " `palserver reread`. If no rules are wanted, add --force."
+            f"The options file {name} {problem}, so its rules do not apply. {advice} and run"
+            " `palserver reread`. To run without rules, add --force."
         )
         yield Alert(kind="options", text=text)

@@ -100,23 +100,24 @@ def create_system_trust_context() -> ssl.SSLContext:
 
 
 def summarize_chain(chain: Sequence[x509.Certificate]) -> CertificateSummary:
-    """Return the summary of a chain, whose first certificate is the server's own."""
-    own = chain[0]
-    found = _find_extension(own, x509.SubjectAlternativeName) or ()
-    names = [str(e.value) for e in found if isinstance(e, x509.DNSName | x509.IPAddress)]
-    common = own.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
-    usage = _find_extension(own, x509.ExtendedKeyUsage)
-    key = _find_extension(own, x509.AuthorityKeyIdentifier)
-    # A certificate that has signed itself is its own authority.
-    mark = own.signature if own.issuer == own.subject else key and key.key_identifier
+    """Summarize a leaf-first certificate chain, for expiry warnings and change detection."""
+    leaf = chain[0]
+    alt_names = _find_extension(leaf, x509.SubjectAlternativeName) or ()
+    names = [str(san.value) for san in alt_names if isinstance(san, x509.DNSName | x509.IPAddress)]
+    common_names = leaf.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    usage = _find_extension(leaf, x509.ExtendedKeyUsage)
+    authority_key = _find_extension(leaf, x509.AuthorityKeyIdentifier)
+    issuer_id = authority_key.key_identifier if authority_key else None
+    if leaf.issuer == leaf.subject:  # Each self-signed certificate is a distinct CA.
+        issuer_id = leaf.signature
     return CertificateSummary(
         from_s=max(cert.not_valid_before_utc.timestamp() for cert in chain),
         until_s=min(cert.not_valid_after_utc.timestamp() for cert in chain),
-        names=[name.lower() for name in names or [str(cert.value) for cert in common]],
+        names=[name.lower() for name in names or [str(cn.value) for cn in common_names]],
         digest=sha256(b"".join(cert.public_bytes(Encoding.DER) for cert in chain)).hexdigest(),
         sides=[side for side, oid in _KEY_USAGES.items() if usage is None or oid in usage],
-        issuer=f"{own.issuer.rfc4514_string()} {(mark or b'').hex()}",
-        has_intermediate=any(own.issuer == cert.subject != cert.issuer for cert in chain[1:]),
+        issuer=f"{leaf.issuer.rfc4514_string()} {(issuer_id or b'').hex()}",
+        has_intermediate=any(leaf.issuer == cert.subject != cert.issuer for cert in chain[1:]),
     )
 
 
@@ -161,7 +162,8 @@ def load_chain_from_memory(
     content += key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
     try:
         with tempfile.TemporaryDirectory() as directory:
-            (pem_file := Path(directory, "identity.pem")).write_bytes(content)
+            pem_file = Path(directory, "identity.pem")
+            pem_file.write_bytes(content)
             context.load_cert_chain(pem_file, password=password)
     except ssl.SSLError:
         raise

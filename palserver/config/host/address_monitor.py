@@ -49,23 +49,21 @@ async def wait_for_address(
 async def bind_new_addresses(
     host: str, port: int, bound: Collection[str]
 ) -> AsyncIterator[socket.socket]:
-    """Keep looking up ``host``, and yield a listening socket for each new address that it gets.
+    """Resolve ``host`` periodically, and yield a listening socket for each new local address.
 
-    Only addresses of this machine count. ``bound`` has the addresses that have a socket already.
+    This picks up addresses that DHCP assigns after startup. Those in ``bound`` are skipped.
     """
     known = set(bound)
-    began_at = clock.elapsed_s()
+    started_at = clock.elapsed_s()
+    # IP literals and loopback names never gain addresses.
     while host not in known and not is_loopback(host):
-        await asyncio.sleep(
-            FAST_POLL_INTERVAL_S
-            if clock.elapsed_s() < began_at + FAST_POLL_PERIOD_S
-            else SLOW_POLL_INTERVAL_S
-        )
+        is_starting = clock.elapsed_s() < started_at + FAST_POLL_PERIOD_S
+        await asyncio.sleep(FAST_POLL_INTERVAL_S if is_starting else SLOW_POLL_INTERVAL_S)
         for address in await asyncio.to_thread(machine.resolve_local_addresses, host):
             try:
                 sock = None if address in known else machine.bind(address, port)
             except OSError:
-                # Windows refuses an address until it has checked that no other machine has it.
+                # On Windows, binding fails until duplicate address detection has finished.
                 continue
             if sock:
                 known.add(address)

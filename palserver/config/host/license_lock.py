@@ -42,29 +42,27 @@ class LicenseLock:
         self._held: dict[str, Callable[[], None]] = {}  # Release functions by lock name.
 
     def acquire(self, license_file: LicenseFile, server: ServerLine) -> None:
-        """Take the locks for the features of this license, and release all other locks.
+        """Lock the license's features against other local servers, replacing any current locks.
 
-        Raises ConfigError if another server has one of them. The held locks then stay as they were.
+        A license that lists this machine on N SERVER lines allows N servers here, so there are N
+        slots, each with a set of locks. Any free slot will do: hosts and ports are unsigned, and a
+        new license may reorder its lines.
+
+        Raises ConfigError, and keeps the current locks, if another server holds a required one.
         """
-        alike = [
-            each
-            for each in license_file.servers
-            if _machine_identity(each) == _machine_identity(server)
-        ]
-        # A license may name one machine on several SERVER lines, and so allow it several servers.
-        # Hosts and ports are not signed, so they cannot tell these servers apart: each takes one of
-        # as many slots as there are such lines. A slot is not tied to the position of a line, which
-        # a new license may change.
-        choices = [_lock_names(license_file, server, slot) for slot in range(len(alike))]
-        # At a reread, keep the slot that is held already.
-        choices.sort(key=lambda names: names.keys().isdisjoint(self._held))
-        # A further lock keeps two of these servers from taking the same line.
-        twins = [each for each in alike if get_endpoint(each) == get_endpoint(server)]
-        line = _lock_names(license_file, server, (get_endpoint(server), twins.index(server)))
-        for names in choices[:-1]:
+        identity = _machine_identity(server)
+        local_lines = [line for line in license_file.servers if _machine_identity(line) == identity]
+        slots = [_lock_names(license_file, server, slot) for slot in range(len(local_lines))]
+        # When reloading, try the slot that is already held first.
+        slots.sort(key=lambda slot_locks: slot_locks.keys().isdisjoint(self._held))
+        # With several slots, also lock the SERVER line, so that no two servers use the same one.
+        endpoint = get_endpoint(server)
+        same_endpoint = [line for line in local_lines if get_endpoint(line) == endpoint]
+        line_locks = _lock_names(license_file, server, (endpoint, same_endpoint.index(server)))
+        for slot_locks in slots[:-1]:
             with suppress(ConfigError):
-                return self._replace_locks(names | line)
-        return self._replace_locks(choices[-1] | (line if len(alike) > 1 else {}))
+                return self._replace_locks(slot_locks | line_locks)
+        return self._replace_locks(slots[-1] | (line_locks if len(local_lines) > 1 else {}))
 
     def _replace_locks(self, required: dict[str, str]) -> None:
         """Acquire all of the ``required`` locks or none, then release those no longer needed.
@@ -145,7 +143,7 @@ def _acquire_lock(name: str, feature: str) -> Callable[[], None]:
                 raise ConfigError(f"Cannot lock the license for {feature}: {error}.") from error
     raise LicenseInUseError(
         f"Another palserver on this machine is already serving this license ({feature}).",
-        advice="Stop it first. To load a new license into it instead, run `palserver reread`.",
+        advice="Stop that server first, or run `palserver reread` to update its license.",
     )
 
 

@@ -60,39 +60,40 @@ def find_local_server_line(
     node: str | None,
     running: ServerLine | None = None,
 ) -> tuple[Role, ServerLine]:
-    """Return this machine's role and SERVER line. Raises ConfigError unless exactly one fits.
+    """Return this machine's role and SERVER line. Raises ConfigError unless exactly one matches.
 
-    ``hostids`` are this machine's host IDs, and ``node`` is the role that ``--node`` names. For a
-    reread, ``running`` is the server's present line. The line with the same host and port is then
-    chosen, even if the new license has it in another position.
+    Lines are matched by host ID, then by the role in ``node`` (``--node``), then by address. On a
+    reread, the line with the same host and port as ``running`` wins, even if it has moved.
     """
     lines = zip(Role, license_file.servers, strict=False)
-    own = [(role, server) for role, server in lines if is_hostid_of(server.hostid, hostids)]
-    kept = [each for each in own if running and get_endpoint(each[1]) == get_endpoint(running)]
-    if len(kept) == 1:
-        return kept[0]
-    fitting = [each for each in own if node in {None, each[0].value}]
-    if not fitting and own and len(license_file.servers) == 1:
+    local = [(role, line) for role, line in lines if is_hostid_of(line.hostid, hostids)]
+    if running:
+        endpoint = get_endpoint(running)
+        unchanged = [(role, line) for role, line in local if get_endpoint(line) == endpoint]
+        if len(unchanged) == 1:
+            return unchanged[0]
+    matches = [(role, line) for role, line in local if node in {None, role.value}]
+    if not matches and local and len(license_file.servers) == 1:
         raise ConfigError(
-            f"{license_file.path} is a license for one server: it has no SERVER line for a {node}.",
-            advice="If this server belongs to a triad, put the license for three back. For a single"
-            " server, leave out --node.",
+            f"{license_file.path} is a single-server license and has no SERVER line for a {node}.",
+            advice="If this server belongs to a triad, restore the three-server license."
+            " Otherwise, remove --node.",
             code=WRONG_HOST,
         )
-    if not fitting:
+    if not matches:
         raise ConfigError(
             f"{license_file.path} has no SERVER line for a {node} with this machine's host ID.",
-            advice="Correct --node, or leave it out.",
+            advice="Correct or remove --node.",
             code=WRONG_HOST,
         )
-    if len(fitting) > 1:
-        fitting = [
-            each for each in fitting if resolve_local_addresses(get_server_host(each[1]))
-        ] or fitting
-    if len(fitting) > 1:
-        advice = f"Add --node, one of: {', '.join(role.value for role, _ in fitting)}."
-        raise ConfigError("This machine fits several SERVER lines.", advice=advice)
-    return fitting[0]
+    if len(matches) > 1:
+        matches = [
+            (role, line) for role, line in matches if resolve_local_addresses(get_server_host(line))
+        ] or matches
+    if len(matches) > 1:
+        advice = f"Set --node to one of: {', '.join(role.value for role, _ in matches)}."
+        raise ConfigError("This machine matches several SERVER lines.", advice=advice)
+    return matches[0]
 
 
 def split_host_port(text: str) -> tuple[str, int | None]:

@@ -88,36 +88,51 @@ class ServerHistory:
     awaited: frozenset[str] = frozenset()
     dismissed: frozenset[str] = frozenset()
 
-    def with_current_servers(self, lines: Sequence[ServerIdentity], wall_s: float) -> ServerHistory:
-        """Return this record of servers, updated for a start or reread with these SERVER lines.
+    def with_current_servers(
+        self, servers: Sequence[ServerIdentity], wall_s: float
+    ) -> ServerHistory:
+        """Return the history updated for a newly loaded license. The local server comes first.
 
-        The first of ``lines`` is this server's own. A server becomes a former server if it was in
-        the earlier lines and is missing from ``lines``.
+        Servers dropped from the license may still be granting the same seats, so they are recorded
+        as previous servers, which this server must wait for.
         """
-        if [*lines] == [*self.lines]:
+        if list(servers) == list(self.lines):
             return self
-        partners = {each.address for each in lines[1:]}
-        former = {name: seen_s for name, seen_s in self.former.items() if name not in partners}
-        # A partner with the same host ID and key is only spelled in another way.
-        machines = {each.machine for each in lines[1:]} - {"", lines[0].machine}
-        left = [
-            each.address
-            for each in self.lines[1:]
-            if each.address not in partners and each.machine not in machines
-        ]
-        # The folder may be a copy, and the original may run on: even under the same name, or
-        # under the name of a new partner.
-        if self.lines and self.lines[0] != lines[0]:
-            left.append(self.lines[0].address)
-        former |= dict.fromkeys(left, wall_s)
-        own = [each for each in self.own_addresses if each != lines[0].address]
+        local, *peers = servers
+        peer_addresses = {peer.address for peer in peers}
+        dropped = self._find_dropped_addresses(local, peers)
+        last_seen = {name: at_s for name, at_s in self.former.items() if name not in peer_addresses}
+        last_seen |= dict.fromkeys(dropped, wall_s)
+        most_recent = sorted(last_seen.items(), key=lambda item: item[1])[-MAX_PREVIOUS_SERVERS:]
+        old_addresses = [address for address in self.own_addresses if address != local.address]
         return replace(
             self,
-            lines=tuple(lines),
-            former=dict(sorted(former.items(), key=lambda item: item[1])[-MAX_PREVIOUS_SERVERS:]),
-            only_as_triad=tuple(each for each in self.only_as_triad if each not in partners),
-            own_addresses=(*own, lines[0].address)[-MAX_LOCAL_ADDRESSES:],
-        ).with_awaited(left)
+            lines=tuple(servers),
+            former=dict(most_recent),
+            only_as_triad=tuple(name for name in self.only_as_triad if name not in peer_addresses),
+            own_addresses=(*old_addresses, local.address)[-MAX_LOCAL_ADDRESSES:],
+        ).with_awaited(dropped)
+
+    def _find_dropped_addresses(
+        self, local: ServerIdentity, peers: Sequence[ServerIdentity]
+    ) -> list[str]:
+        """Return the addresses of the recorded servers that a new license no longer lists."""
+        if not self.lines:
+            return []
+        old_local, *old_peers = self.lines
+        addresses = {peer.address for peer in peers}
+        # A peer with the same host ID and key has only been renamed.
+        machines = {peer.machine for peer in peers} - {"", local.machine}
+        dropped = [
+            peer.address
+            for peer in old_peers
+            if peer.address not in addresses and peer.machine not in machines
+        ]
+        # The state directory may have been copied from a server that is still running, possibly
+        # under the same address as this server or a new peer.
+        if old_local != local:
+            dropped.append(old_local.address)
+        return dropped
 
     def with_awaited(self, addresses: Collection[str]) -> ServerHistory:
         """Return a copy in which this server also waits for these previous servers to stop."""

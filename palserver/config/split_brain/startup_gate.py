@@ -142,13 +142,11 @@ def _is_self_or_peer(local: ServerStatus, other: ServerStatus) -> bool:
 
 
 def _count_shared_servers(local: ServerStatus, other: ServerStatus) -> int:
-    """Count the servers that are named both in this server's license and in the other's."""
-    counts = [
-        sum(matches_any_server(name, b.triad) for name in a.triad)
-        for a, b in ((local, other), (other, local))
-    ]
-    # Lines without a port can match several names, so the lower count is the right one.
-    return min(counts)
+    """Count the servers that are listed in both licenses."""
+    local_matches = sum(matches_any_server(name, other.triad) for name in local.triad)
+    other_matches = sum(matches_any_server(name, local.triad) for name in other.triad)
+    # A name without a port can match several others, so the lower count is the accurate one.
+    return min(local_matches, other_matches)
 
 
 def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerStatus) -> bool:
@@ -163,9 +161,8 @@ def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerSt
         return False
     is_same_cluster = bool(other.cluster) and other.cluster in {local.cluster, history.cluster}
     is_cluster_id_conclusive = other.address not in history.only_as_triad
-    return is_in_triad_with_local_server(history, other) or (
-        is_same_cluster and is_cluster_id_conclusive
-    )
+    lists_local_server = is_in_triad_with_local_server(history, other)
+    return lists_local_server or (is_same_cluster and is_cluster_id_conclusive)
 
 
 def _has_active_master(
@@ -188,7 +185,8 @@ def _may_elect_master(
 
     ``running`` lists all reachable servers from an earlier license for the same seats.
     """
-    if len(other.triad) == 1:
+    is_standalone = len(other.triad) == 1
+    if is_standalone:
         # Two standalone servers that start together would each see the other as inactive, so break
         # the tie alphabetically. A triad always has priority over a standalone server.
         other_has_priority = len(local.triad) == 1 and other.triad[0] < local.triad[0]
@@ -227,30 +225,47 @@ class StartupGate:
         responses: Sequence[ServerStatus],
         now: float,
     ) -> ServerHistory:
-        """Set the attributes from the former servers' responses, and return the updated memory."""
+        """Decide from new probe responses whether serving must pause to avoid split-brain.
+
+        ``responses`` come from the servers of an earlier license. Returns the updated history.
+        """
         running = classify_previous_servers(local, history, responses).running
-        left_triad = []
-        if len(local.triad) == 1 and now < self._started_at + NETWORK_STARTUP_GRACE_S:
-            recent = [server for server in running if server.address in self._awaited_at_start]
-            left_triad = [
-                server
-                for server in recent
-                if len(server.triad) > 1 and _count_shared_servers(local, server)
-            ]
-        if any(server.is_master for server in left_triad):
+        old_peers = self._find_old_peers_during_boot(local, running, now)
+        if any(peer.is_master for peer in old_peers):
+            # The old cluster is still active, even if it was unreachable at first. Resume waiting.
             history = history.with_awaited(self._awaited_at_start)
         self.previous_servers = classify_previous_servers(local, history, responses)
-        history = history.without_servers(
-            [server.address for server in self.previous_servers.rejoined]
-        )
+        rejoined = [server.address for server in self.previous_servers.rejoined]
+        history = history.without_servers(rejoined)
         self._update_blockers(history.awaited, now)
+        # Publish which servers can block this one, both by reported name and by probed address.
         names = {
             server.node
             for server in running
-            if server.address in history.awaited or server in left_triad
+            if server.address in history.awaited or server in old_peers
         }
         self.defers_to = sorted(names | history.awaited)
         return history
+
+    def _find_old_peers_during_boot(
+        self, local: ServerStatus, running: Sequence[ServerStatus], now: float
+    ) -> list[ServerStatus]:
+        """Return the running members of the cluster that this standalone server has just left.
+
+        At boot, the network may come up late and hide them at first, so they can still block this
+        server during a grace period. After that, the list is empty.
+        """
+        is_standalone = len(local.triad) == 1
+        is_in_grace_period = now < self._started_at + NETWORK_STARTUP_GRACE_S
+        if not (is_standalone and is_in_grace_period):
+            return []
+        return [
+            server
+            for server in running
+            if server.address in self._awaited_at_start
+            and len(server.triad) > 1
+            and _count_shared_servers(local, server)
+        ]
 
     def _update_blockers(self, awaited: Collection[str], now: float) -> None:
         """Update which of the ``awaited`` servers keep this one from serving, to avoid split-brain.

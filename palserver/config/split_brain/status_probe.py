@@ -104,9 +104,8 @@ def _parse_identity(response: Mapping[str, Any]) -> tuple[str, str]:
     Servers that sign responses include their license, whose first line has both values. Other
     servers report only ``hostid``, and only from release 0.7.0 on.
     """
-    line = escape_unprintable(
-        response.get("license", "").partition("\n")[0], limit=MAX_SERVER_LINE_LENGTH
-    )
+    first_line = response.get("license", "").partition("\n")[0]
+    line = escape_unprintable(first_line, limit=MAX_SERVER_LINE_LENGTH)
     servers = read_license_file(line.encode()).servers if line else ()
     if servers:
         return servers[0].hostid, servers[0].key or ""
