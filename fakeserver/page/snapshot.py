@@ -85,17 +85,20 @@ def _clock_ahead_s(status: Mapping[str, Any], requested_at_s: float) -> float | 
 
 
 def _link_state(a: FakeNode, b: FakeNode) -> str:
-    """Return whether messages pass between two nodes, as far as processes and faults decide it."""
+    """Label the network link between two nodes, based on their processes and injected faults."""
     if any(node.is_frozen or not node.is_running for node in (a, b)):
         return "down"
-    of_a, of_b = (build_peer_filter([fault.behavior() for fault in node.faults]) for node in (a, b))
-    lost = (
-        Role(b.role) in of_a.lost_to or Role(a.role) in of_b.lost_from,
-        Role(a.role) in of_b.lost_to or Role(b.role) in of_a.lost_from,
-    )
-    if any(lost):
-        return "cut" if all(lost) else f"cut from {(a if lost[0] else b).role}"
-    return "slow" if of_a.delay or of_b.delay else "connected"
+    filter_a = build_peer_filter([fault.behavior() for fault in a.faults])
+    filter_b = build_peer_filter([fault.behavior() for fault in b.faults])
+    drops_a_to_b = Role(b.role) in filter_a.lost_to or Role(a.role) in filter_b.lost_from
+    drops_b_to_a = Role(a.role) in filter_b.lost_to or Role(b.role) in filter_a.lost_from
+    if drops_a_to_b and drops_b_to_a:
+        return "cut"
+    if drops_a_to_b:
+        return f"cut from {a.role}"
+    if drops_b_to_a:
+        return f"cut from {b.role}"
+    return "slow" if filter_a.delay or filter_b.delay else "connected"
 
 
 def read_holders_page(triad: FakeTriad, feature: str, after: str) -> dict[str, Any]:

@@ -177,11 +177,8 @@ class DashboardBroadcaster:
         """
         now_s = monotonic()
         self._is_usage_stale |= has_new_entries
-        if (
-            self._state
-            and not has_new_entries
-            and now_s < self._status_polled_at + STATUS_POLL_INTERVAL_S
-        ):
+        is_fresh = now_s < self._status_polled_at + STATUS_POLL_INTERVAL_S
+        if self._state and not has_new_entries and is_fresh:
             return {}
         self._status_polled_at = now_s
         state, master = snapshot.read_cluster_state(self._triad)
@@ -201,9 +198,8 @@ class DashboardBroadcaster:
             return {}
         pools = snapshot.read_pools(master)
         self._usage_polled_at = monotonic()
-        self._usage_throttled_until = (
-            self._usage_polled_at + (self._usage_polled_at - now_s) / USAGE_TIME_FRACTION
-        )
+        duration_s = self._usage_polled_at - now_s
+        self._usage_throttled_until = self._usage_polled_at + duration_s / USAGE_TIME_FRACTION
         self._is_usage_stale = pools is None
         return {} if pools is None else {"pools": pools}
 
@@ -213,18 +209,21 @@ def _is_seat_entry(entry: Entry) -> bool:
 
 
 def _format_entry(entry: Entry, epoch_s: float) -> dict[str, Any]:
-    """Return an entry for the timeline."""
-    facts = [
-        f"{name}={value:.3g}" if isinstance(value, float) else f"{name}={value}"
-        for name, value in entry.facts.items()
-        if name != "id" and value is not None and value is not False
-    ]
-    is_log = entry.name == "log"
-    kind = "log" if is_log else "fault" if entry.name in FAULTS else "event"
-    return {
-        "at_ms": (entry.at_s + epoch_s) * 1000,
-        "node": entry.node,
-        "kind": "seat" if _is_seat_entry(entry) else kind,
-        "name": "" if is_log else entry.name,
-        "text": str(entry.facts["text"]) if is_log else " ".join(facts),
-    }
+    """Convert a journal entry to JSON for the dashboard's timeline.
+
+    Log lines are shown verbatim, and structured events as ``key=value`` pairs.
+    """
+    if entry.name == "log":
+        kind = "seat" if _is_seat_entry(entry) else "log"
+        name = ""
+        text = str(entry.facts["text"])
+    else:
+        kind = "fault" if entry.name in FAULTS else "event"
+        name = entry.name
+        text = " ".join(
+            f"{key}={value:.3g}" if isinstance(value, float) else f"{key}={value}"
+            for key, value in entry.facts.items()
+            if key != "id" and value is not None and value is not False
+        )
+    unix_ms = (entry.at_s + epoch_s) * 1000
+    return {"at_ms": unix_ms, "node": entry.node, "kind": kind, "name": name, "text": text}

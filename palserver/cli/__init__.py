@@ -80,11 +80,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         arguments = _parse_args(argv)
         arguments.execute(arguments)
+    except ServerNotRunningError as error:
+        return _report_error(error, EXIT_NO_SERVER, argv)
+    except ConfigError as error:
+        return _report_error(error, EXIT_USAGE, argv)
     except PalError as error:
-        code = EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILURE
-        return _report_error(
-            error, EXIT_NO_SERVER if isinstance(error, ServerNotRunningError) else code, argv
-        )
+        return _report_error(error, EXIT_FAILURE, argv)
     except ModuleNotFoundError as error:
         advice = 'Install palclient with the "server" extra: pip install ".[server]"'
         return _report_error(

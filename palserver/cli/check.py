@@ -60,30 +60,38 @@ def execute(arguments: argparse.Namespace) -> None:
 
 
 def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any] | None:
-    """Return what the running server finds with its settings and rights; None without one."""
+    """Have the running server validate the files, so that its settings and permissions apply.
+
+    Returns None if no server is running, or if it is too old to support this.
+    """
     try:
-        running = send_command(state_dir, "served")
+        server_info = send_command(state_dir, "served")
     except PalError:
         return None
-    licenses, given = running["served"]["licenses"], copy(arguments)
-    if not arguments.config or str(arguments.config) == running.get("config"):
-        # The flag has only named the server. Passed on, it would hide an edit of state-dir.
-        given.state_dir = None
+    active_licenses = server_info["served"]["licenses"]
+    forwarded = copy(arguments)
+    if not arguments.config or str(arguments.config) == server_info.get("config"):
+        # --state-dir only selected the server. Forwarding it would override the settings file,
+        # and hide a change to state-dir there.
+        forwarded.state_dir = None
     try:
-        return send_command(state_dir, "check", flags=run.arguments_to_flags(given))
+        return send_command(state_dir, "check", flags=run.arguments_to_flags(forwarded))
     except ConfigError as error:
-        own = {each for name in licenses for each in (Path(name), Path(name).parent)}
-        if arguments.config or not arguments.license or not own.isdisjoint(arguments.license):
-            advice = f"The server that runs with {state_dir} has found this, with its own rights."
+        if not _is_new_license_path(arguments, active_licenses):
+            advice = f"The server using {state_dir} ran this check with its own permissions."
             raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
-        # Files in another place, such as the administrator's home, may be tried before their copy.
+        # Let administrators check a new license in, say, their home directory before copying it.
         result = _check_locally(arguments, state_dir)
-        result["warnings"].append(
-            f"The running server could not use this as it is: {error.message}"
-        )
+        result["warnings"].append(f"The running server could not use these files: {error.message}")
         return result
-    except PalError:  # a release before 0.4.0 lacks the command
+    except PalError:  # Releases before 0.4.0 have no "check" command.
         return None
+
+
+def _is_new_license_path(arguments: argparse.Namespace, active_licenses: list[str]) -> bool:
+    """Return whether ``--license`` names only paths that the running server does not use."""
+    in_use = {path for name in active_licenses for path in (Path(name), Path(name).parent)}
+    return bool(not arguments.config and arguments.license and in_use.isdisjoint(arguments.license))
 
 
 def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any]:
@@ -152,25 +160,31 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
 
 
 def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpact, list[Alert]]:
-    """Return what a start with these files would find, and the warnings that would then stand."""
+    """Predict the impact and alerts of starting a stopped server with these files.
+
+    The files are compared with the configuration that the server last ran with, if any.
+    """
     from palserver.config.changes.comparison import ConfigSummary
     from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ClientUsage, assess_change
     from palserver.node.monitors.previous_servers import ask_before_start
 
     wall_s = clock.wall_s()
-    memory = ConfigHistory(settings.state_dir)
-    last = memory.last and memory.last._replace(until_s=wall_s)
-    served = ConfigSummary.from_files(files)
-    others = ask_before_start(settings.state_dir, files, is_running=False)
-    use = ClientUsage(recent_triad=memory.recent_triad(wall_s))
-    judged = assess_change(last and last.config, served, use, others, wall_s)
-    # A machine that has not served in a triad yet is checked while the old single server still
-    # runs, and must not fail the check for that.
-    if files.license.is_triad and use.recent_triad and not judged.blocked_reason:
-        judged = judged._replace(blocked_reason=_detect_split_brain(files, settings.state_dir))
-    # A start does not refuse harmful files. It warns of them.
-    return judged._replace(problems=[]), memory.alerts(last, served, settings, wall_s)
+    history = ConfigHistory(settings.state_dir)
+    last_run = history.last._replace(until_s=wall_s) if history.last else None
+    old_config = last_run.config if last_run else None
+    new_config = ConfigSummary.from_files(files)
+    # Servers named in earlier licenses may still be running and granting the same seats.
+    previous_servers = ask_before_start(settings.state_dir, files, is_running=False)
+    usage = ClientUsage(recent_triad=history.recent_triad(wall_s))
+    impact = assess_change(old_config, new_config, usage, previous_servers, wall_s)
+    # Only check existing cluster members for split-brain. A new member is validated while the
+    # standalone server that it replaces is still running, which must not count as a failure.
+    is_existing_member = files.license.is_triad and usage.recent_triad
+    if is_existing_member and not impact.blocked_reason:
+        impact = impact._replace(blocked_reason=_detect_split_brain(files, settings.state_dir))
+    # Startup never rejects harmful changes, so they are reported as alerts instead of problems.
+    return impact._replace(problems=[]), history.alerts(last_run, new_config, settings, wall_s)
 
 
 def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:

@@ -69,41 +69,49 @@ def port(text: str) -> int:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print the file, and on standard error what is left to do."""
+    """Print the local etcd member's configuration to stdout, and the next steps to stderr."""
     from palserver.config.files.license_sources import read_unvalidated_license
     from palserver.triad.configuration import etcd_lease_ttl_s, find_certificate_dir
 
-    read = read_unvalidated_license(arguments.license)
-    folder = find_certificate_dir(read)
-    members = build_members([each.host for each in read.servers], arguments.port)
-    own = members[
-        ROLES.index(
-            arguments.node or find_local_server_line(read, get_local_hostids(read), None)[0].value
-        )
-    ]
-    ca = arguments.etcd_ca or folder / CA_FILE
-    cert = arguments.etcd_cert or folder / own.certificate_file
+    license_file = read_unvalidated_license(arguments.license)
+    cert_dir = find_certificate_dir(license_file)
+    members = build_members([server.host for server in license_file.servers], arguments.port)
+    role_name = arguments.node
+    if not role_name:
+        role, _ = find_local_server_line(license_file, get_local_hostids(license_file), None)
+        role_name = role.value
+    local = members[ROLES.index(role_name)]
+    ca = arguments.etcd_ca or cert_dir / CA_FILE
+    cert = arguments.etcd_cert or cert_dir / local.certificate_file
     key = arguments.etcd_key or cert
-    data_dir = arguments.data_dir or Path("/var/lib/etcd", own.name)
+    data_dir = arguments.data_dir or Path("/var/lib/etcd", local.name)
     if arguments.join:
-        asyncio.run(_join_cluster(own, members, data_dir, (ca, cert, key)))
-    timeout_ms = election_timeout_ms(etcd_lease_ttl_s(read))
-    files = {"data_dir": data_dir, "ca": ca, "cert": cert, "key": key}
-    configuration = build_member_config(
-        own, members, **files, join=arguments.join, timeout_ms=timeout_ms
+        asyncio.run(_join_cluster(local, members, data_dir, (ca, cert, key)))
+    timeout_ms = election_timeout_ms(etcd_lease_ttl_s(license_file))
+    paths = {"data_dir": data_dir, "ca": ca, "cert": cert, "key": key}
+    config = build_member_config(
+        local, members, **paths, join=arguments.join, timeout_ms=timeout_ms
     )
     print("# For etcd 3.4 or later: etcd --config-file FILE")
-    print(f"# It fits round trips of up to {timeout_ms // 10} ms between the machines.")
-    print("# For longer ones, raise HEARTBEAT_INTERVAL in the license, and print this again.")
-    print(*format_yaml(configuration), sep="\n")
-    for missing in [each for each in dict.fromkeys([ca, cert, key]) if not each.exists()]:
+    print(f"# Tuned for round trips of up to {timeout_ms // 10} ms between the machines.")
+    print("# On slower links, raise HEARTBEAT_INTERVAL in the license and regenerate this file.")
+    print(*format_yaml(config), sep="\n")
+    _print_next_steps(arguments, members, ca, cert, key)
+
+
+def _print_next_steps(
+    arguments: argparse.Namespace, members: Sequence[EtcdMember], ca: Path, cert: Path, key: Path
+) -> None:
+    """Report missing certificates, and print the command that starts palserver with this etcd."""
+    for missing in [path for path in dict.fromkeys([ca, cert, key]) if not path.exists()]:
         _print_stderr(f"{missing} is missing; see `palserver etcd-certificates --help`.")
-    run = [word for each in arguments.license for word in ("--license", each)]
-    run += ["--etcd", ",".join(each.url() for each in members)]
+    flags = [arg for path in arguments.license for arg in ("--license", path)]
+    flags += ["--etcd", ",".join(member.url() for member in members)]
     if arguments.etcd_ca or arguments.etcd_cert or arguments.etcd_key:
-        run += ["--etcd-ca", ca, "--etcd-cert", cert, "--etcd-key", key]
-    run += ["--node", arguments.node] if arguments.node else []
-    _print_stderr(f"When etcd runs: palserver run {shlex.join(map(str, run))}")
+        flags += ["--etcd-ca", ca, "--etcd-cert", cert, "--etcd-key", key]
+    if arguments.node:
+        flags += ["--node", arguments.node]
+    _print_stderr(f"Once etcd is running: palserver run {shlex.join(map(str, flags))}")
 
 
 async def _join_cluster(

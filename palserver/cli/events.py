@@ -36,13 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--user", default="", help="filter by user")
     add("--feature", default="", help="filter by feature")
     add("--denied", action="store_true", help="show only denials")
-    add(
-        "--since",
-        metavar="TIME",
-        type=_parse_time_argument,
-        default=0,
-        help=f"start time: {TIME_FORMATS}",
-    )
+    add("--since", metavar="TIME", type=_parse_time, default=0, help=f"start time: {TIME_FORMATS}")
     add("--until", metavar="TIME", type=_parse_end_time, default=MAX_TIMESTAMP_US, help="end time")
     add(
         "--last",
@@ -55,7 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_state_dir_argument(parser)
 
 
-def _parse_time_argument(text: str, *, is_end: bool = False) -> int:
+def _parse_time(text: str, *, is_end: bool = False) -> int:
     try:
         return parse_time(text, time.time(), is_end=is_end)
     except ValueError as error:
@@ -63,7 +57,7 @@ def _parse_time_argument(text: str, *, is_end: bool = False) -> int:
 
 
 def _parse_end_time(text: str) -> int:
-    return _parse_time_argument(text, is_end=True)
+    return _parse_time(text, is_end=True)
 
 
 def _parse_count(text: str) -> int:
@@ -99,23 +93,25 @@ def execute(arguments: argparse.Namespace) -> None:
         print("No matching events.", file=sys.stderr)
 
 
-def _fetch_pages(folder: Path, query: EventQuery, left: int) -> Iterator[Mapping[str, Any]]:
-    """Yield the events in pages, the newest first, so that no answer is large."""
-    while left:
-        query = replace(query, limit=min(query.limit, left))
+def _fetch_pages(state_dir: Path, query: EventQuery, remaining: int) -> Iterator[Mapping[str, Any]]:
+    """Yield up to ``remaining`` events, newest first, in pages to keep each response small.
+
+    Falls back to reading the database directly if the server is stopped.
+    """
+    while remaining:
+        query = replace(query, limit=min(query.limit, remaining))
         try:
-            page = send_command(folder, "events", **asdict(query))
+            page = send_command(state_dir, "events", **asdict(query))
         except ServerNotRunningError:
-            alone = "The events of the other two servers are missing: this one does not run."
-            events = [each | {"server": ""} for each in read_events(folder, query)]
-            page = {
-                "events": events,
-                "missing": [alone] * (folder / local_copy.LOCAL_COPY_FILE).exists(),
-            }
+            events = [event | {"server": ""} for event in read_events(state_dir, query)]
+            is_clustered = (state_dir / local_copy.LOCAL_COPY_FILE).exists()
+            warning = "Events from the other two servers are missing because this one is stopped."
+            page = {"events": events, "missing": [warning] if is_clustered else []}
         yield page
         if len(page["events"]) < query.limit:
             return
-        query, left = replace(query, before_us=page["events"][-1]["at_us"]), left - query.limit
+        query = replace(query, before_us=page["events"][-1]["at_us"])
+        remaining -= query.limit
 
 
 def _format_json(event: Mapping[str, Any]) -> str:

@@ -53,14 +53,12 @@ def execute(arguments: argparse.Namespace) -> None:
         raise ConfigError(error.message, advice="For example: --name lic1 --port 27000") from None
     try:
         _make_directory(directory)
-        server = Server(
-            name=name, hostid=hostid, port=arguments.port, key=_ensure_server_key(directory)
-        )
+        public_key = _ensure_server_key(directory)
+        server = Server(name=name, hostid=hostid, port=arguments.port, key=public_key)
         for filename in REQUEST_FILE, _request_filename(name):
             (directory / filename).write_bytes(server.as_request())
-        flags = _ensure_settings_file(
-            directory / settings_file.SETTINGS_FILE, _choose_listen_address(name)
-        )
+        listen = _choose_listen_address(name)
+        flags = _ensure_settings_file(directory / settings_file.SETTINGS_FILE, listen)
     except OSError as error:
         raise ConfigError(
             f"Cannot write {error.filename or directory}: {explain(error)}.",
@@ -106,8 +104,8 @@ def _ensure_server_key(directory: Path) -> str:
             key = read_key(str(file))
         except ConfigError as error:
             advice = (
-                "The file was not changed. To generate a new key, move it elsewhere."
-                " A new key requires a new license."
+                "The file was not changed. Move it elsewhere to generate a new key,"
+                " which will require a new license."
             )
             if isinstance(error.__cause__, PermissionError):
                 advice = "The file was not changed. Run this command as an administrator."
@@ -127,21 +125,25 @@ def _choose_listen_address(name: str) -> str | None:
     if is_loopback(name) or name.lower() == "localhost":
         _warn(f"Other computers cannot reach {name}. To serve them, rerun with another --name.")
     elif not resolve_local_addresses(name):
-        _warn(
-            f"{name} does not resolve to this machine. If it is wrong, rerun with another --name."
-        )
+        _warn(f"{name} does not resolve to this machine. If it is wrong, correct --name and rerun.")
         return "0.0.0.0"  # noqa: S104
     return None
 
 
 def _ensure_settings_file(file: Path, listen: str | None) -> list[str]:
-    """Write the settings unless the file exists, and return the flags of the service."""
+    """Create the settings file unless it exists, and return the flags to start the server with.
+
+    An existing file is never modified, so ``listen`` becomes a flag if the file does not set it.
+    """
     flags = ["--config", str(file)]
     if not os.path.lexists(file):
-        values = {"license": ".", **({"listen": listen} if listen else {})}
+        values = {"license": "."}
+        if listen:
+            values["listen"] = listen
         file.write_text(settings_file.render_template(run.build_parser(), values), "utf-8")
-        file.chmod(0o644)  # whatever the umask, the account of a service must read it
-        print(f"Wrote the settings {file}{f', which include --listen {listen}' * bool(listen)}.")
+        file.chmod(0o644)  # The service account needs access regardless of the umask.
+        suffix = f", which include --listen {listen}" if listen else ""
+        print(f"Wrote the settings {file}{suffix}.")
         return flags
     print(f"Kept the settings {file}.")
     try:

@@ -51,7 +51,7 @@ def execute(arguments: argparse.Namespace) -> None:
         print(f"{confirmation} for {state_dir}. No server is currently using this directory.")
         return
     print(f"{confirmation}. All console sessions have been logged out.")
-    for warning in result["missing"]:
+    for warning in result["missing"]:  # Peers that could not be updated.
         print(f"Warning: {warning}", file=sys.stderr)
 
 
@@ -73,11 +73,8 @@ def _read_new_password() -> str:
             if password != getpass.getpass("Confirm password: "):
                 raise ConfigError("The passwords do not match.", advice=_UNCHANGED)
         else:
-            password = (
-                sys.stdin.buffer.readline(8 * MAX_PASSWORD_LENGTH)
-                .decode("utf-8-sig")
-                .rstrip("\r\n")
-            )
+            line = sys.stdin.buffer.readline(8 * MAX_PASSWORD_LENGTH)
+            password = line.decode("utf-8-sig").rstrip("\r\n")
     except EOFError:
         password = ""
     except UnicodeError:

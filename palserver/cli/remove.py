@@ -23,7 +23,7 @@ _FORCE_ADVICE = (
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
-    parser.add_argument("feature", metavar="FEATURE")
+    parser.add_argument("feature", metavar="FEATURE", help="feature name")
     parser.add_argument("user", metavar="USER", help="user name, or USER@HOST")
     parser.add_argument("host", metavar="HOST", nargs="?", help="host name (default: all hosts)")
     parser.add_argument("--force", action="store_true", help="also release borrowed seats")
@@ -32,30 +32,37 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Ask the server, and print what it has freed. Raises PalError if that is nothing."""
-    feature, user, host = arguments.feature, arguments.user, arguments.host
-    folder = resolve_state_dir(arguments)
-    remove = partial(send_command, folder, "remove", feature=feature, force=arguments.force)
+    """Release a user's seats on the server and list them. Raises PalError if none is released."""
+    feature = arguments.feature
+    user = arguments.user
+    host = arguments.host
+    state_dir = resolve_state_dir(arguments)
+    remove = partial(send_command, state_dir, "remove", feature=feature, force=arguments.force)
     result = remove(user=user, host=host)
-    # USER@HOST, as `status --usage` prints it. A user's own name may have an @, so that goes first.
+    # A user name may itself contain "@", so only treat it as USER@HOST if nothing matched.
     if host is None and "@" in user and not any(result.values()):
         user, _, host = user.rpartition("@")
         result = remove(user=user, host=host)
-    who = f"{user}@{host}" if host else user
-    borrowed = PalError(f"{who} has borrowed a seat of {feature}.", advice=_FORCE_ADVICE)
+    target = f"{user}@{host}" if host else user
+    if result["borrowed"]:  # Seats borrowed for offline use are skipped without --force.
+        error = PalError(f"{target} has borrowed a seat of {feature}.", advice=_FORCE_ADVICE)
+        if not result["removed"]:
+            raise error
+        print(error, file=sys.stderr)
     if not result["removed"]:
-        if result["borrowed"]:
-            raise borrowed
-        advice = "`palclient status --usage` lists the holders."
-        if similar := result["similar"][:MAX_SUGGESTIONS]:
-            names = " or ".join(f'"{one}" on "{on}"' for one, on in similar)
-            advice = f"Did you mean {escape_unprintable(names)}?"
-        raise PalError(f"{who} holds no seat of {feature}.", advice=advice)
-    if result["borrowed"]:
-        print(borrowed, file=sys.stderr)
+        advice = _suggest_holders(result["similar"][:MAX_SUGGESTIONS])
+        raise PalError(f"{target} holds no seat of {feature}.", advice=advice)
     if arguments.json:
         print(json.dumps(result))
         return
-    for each in result["removed"]:
-        holder, seats = escape_as_word("{user}@{host}".format_map(each["holder"])), each["count"]
+    for checkout in result["removed"]:
+        holder = escape_as_word("{user}@{host}".format_map(checkout["holder"]))
+        seats = checkout["count"]
         print(f"Removed {holder}: {seats} seat{'s' * (seats != 1)} of {feature}")
+
+
+def _suggest_holders(similar: list[list[str]]) -> str:
+    if not similar:
+        return "Run `palclient status --usage` to list the holders."
+    names = " or ".join(f'"{user}" on "{host}"' for user, host in similar)
+    return f"Did you mean {escape_unprintable(names)}?"

@@ -15,7 +15,7 @@ from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.history.groups import has_host_groups, load_groups
 from palserver.history.page import format_html
-from palserver.history.report import build_report, format_csv, format_text
+from palserver.history.report import HistoryReport, build_report, format_csv, format_text
 from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.triad.replication import local_copy
 
@@ -59,38 +59,38 @@ def _parse_date(text: str) -> str:
 
 
 def execute(arguments: argparse.Namespace) -> None:
-    """Print or write the report. The server need not run."""
-    folder, since, until = (
-        resolve_state_dir(arguments),
-        arguments.since or "",
-        arguments.until or "",
-    )
-    if since > until > "":
+    """Build the usage report and output it. Also works while the server is stopped."""
+    state_dir = resolve_state_dir(arguments)
+    since = arguments.since or ""
+    until = arguments.until or ""
+    if until and since > until:
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
     _check_destinations(arguments)
-    options = load_groups(folder) if arguments.by_group else None
+    groups = load_groups(state_dir) if arguments.by_group else None
     try:
-        hosts = has_host_groups(options)
-        others = send_command(folder, "history", since=since, until=until, hosts=hosts)
+        by_host = has_host_groups(groups)
+        peer_history = send_command(state_dir, "history", since=since, until=until, hosts=by_host)
     except ServerNotRunningError:
-        alone = "The history of the other two servers is missing: this one does not run."
-        others = {
-            "rows": [],
-            "missing": [alone] if (folder / local_copy.LOCAL_COPY_FILE).exists() else [],
-        }
-    report = build_report(folder, others, since, until, options)
-    for sentence in report.missing:
-        print(f"Warning: {sentence}", file=sys.stderr)
+        is_clustered = (state_dir / local_copy.LOCAL_COPY_FILE).exists()
+        warning = "History from the other two servers is missing because this one is stopped."
+        peer_history = {"rows": [], "missing": [warning] if is_clustered else []}
+    _output_report(build_report(state_dir, peer_history, since, until, groups), arguments)
+
+
+def _output_report(report: HistoryReport, arguments: argparse.Namespace) -> None:
+    """Write the report in each requested format, or print it as text by default."""
+    for warning in report.missing:
+        print(f"Warning: {warning}", file=sys.stderr)
     if arguments.csv is not None:
-        # Without the mark Excel reads the file in the system's code page.
+        # Without a byte order mark, Excel would decode the file using the system code page.
         _write_output(arguments.csv, format_csv(report), "utf-8-sig")
     if arguments.html is not None:
         _write_output(arguments.html, format_html(report), "utf-8")
     if arguments.json:
-        members = asdict(report)
+        fields = asdict(report)
         if report.groups is None:
-            del members["groups"]
-        print(json.dumps(members))
+            del fields["groups"]
+        print(json.dumps(fields))
     elif arguments.csv is None and arguments.html is None:
         print(format_text(report))
 

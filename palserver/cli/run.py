@@ -238,40 +238,47 @@ def load_settings(arguments: argparse.Namespace) -> Settings:
 def _resolve_settings(
     cli_values: Mapping[str, Any],
     overridden: tuple[tuple[str, Path], ...],
-    more: Sequence[str] = (),
+    extra_flags: Sequence[str] = (),
 ) -> Settings:
-    """Return the settings of the ``given`` values, and of ``more`` flags that outrank them."""
-    if more:
-        further = _non_default_arguments(build_parser().parse_args(more))
-        # Another file stands for itself, as it would in a service that is installed with it.
-        if further.get("config") not in {None, cli_values.get("config")}:
-            cli_values, overridden = {k: v for k, v in cli_values.items() if k == "state_dir"}, ()
-        cli_values = _merge_settings(cli_values, further)
-    in_file = _read_settings_file(cli_values)
-    values = _merge_settings(in_file, cli_values)
-    if "config" in cli_values and "etcd_program" in cli_values and values.get("etcd"):
-        del values["etcd_program"]  # `service` has added the flag, and the file has changed since
+    """Combine the settings file, ``cli_values`` and ``extra_flags``, in increasing precedence.
+
+    ``overridden`` lists the paths that were ignored because their flag was repeated.
+    """
+    if extra_flags:
+        extra_values = _non_default_arguments(build_parser().parse_args(extra_flags))
+        # A different settings file replaces the original flags, as reinstalling the service would.
+        if extra_values.get("config") not in {None, cli_values.get("config")}:
+            cli_values = {k: v for k, v in cli_values.items() if k == "state_dir"}
+            overridden = ()
+        cli_values = _merge_settings(cli_values, extra_values)
+    file_values = _read_settings_file(cli_values)
+    values = _merge_settings(file_values, cli_values)
     if values.get("etcd"):
+        if "config" in cli_values and "etcd_program" in cli_values:
+            # `palserver service` added this flag before the file switched to external etcd.
+            del values["etcd_program"]
         values.setdefault("with_etcd", False)
     if "license" not in values:
         if "config" in cli_values:
-            advice = "For the licenses in the folder of this file, add the line: license = ."
-            raise ConfigError(f"{cli_values['config']} names no license.", advice=advice)
+            advice = "To use the licenses in the same directory, add this line: license = ."
+            raise ConfigError(f"{cli_values['config']} does not specify a license.", advice=advice)
         advice = (
-            f"Add --config with the {settings_file.SETTINGS_FILE} of `init`, or --license PATH."
+            f"Add --config with the {settings_file.SETTINGS_FILE} from `init`, or --license PATH."
         )
         raise ConfigError("--license or --config is required.", advice=advice)
-    replaced_keys = [k.replace("_", "-") for k, v in in_file.items() if v != values.get(k, False)]
-    first, *others = values.pop("license")
+    ignored_keys = [
+        k.replace("_", "-") for k, v in file_values.items() if v != values.get(k, False)
+    ]
+    first_license, *more_licenses = values.pop("license")
     values = {k: tuple(v) if isinstance(v, list) else v for k, v in values.items()}
+    values["state_dir"] = values.get("state_dir") or default_state_dir()
+    reload = partial(_resolve_settings, cli_values, overridden)
     return Settings(
-        **values | {"state_dir": values.get("state_dir") or default_state_dir()},
-        license=first,
-        more_licenses=tuple(others),
+        **values,
+        license=first_license,
+        more_licenses=tuple(more_licenses),
         overridden=overridden,
-        origin=SettingsOrigin(
-            cli_values.keys(), replaced_keys, partial(_resolve_settings, cli_values, overridden)
-        ),
+        origin=SettingsOrigin(cli_values.keys(), ignored_keys, reload),
     )
 
 

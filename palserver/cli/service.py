@@ -139,35 +139,41 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
 def _prepare_account(
     name: str, user: str, files: LoadedFiles, installed: InstalledService | None
 ) -> None:
-    """Give the account its files. Raises PalError if the service could not start with it."""
-    needed = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
-    if not files.license.is_triad:  # it starts without the etcd that the installer has found
-        needed = [each for each in needed if each != files.settings.etcd_program]
-    key = [files.key_path] if files.key_path else []
-    folders = {Path(each).parent for each in files.license_paths}
+    """Create the service account and give it access to the server's files.
+
+    Raises PalError if missing permissions would still prevent the service from starting.
+    """
+    required = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
+    if not files.license.is_triad:  # A standalone server does not need etcd.
+        required = [path for path in required if path != files.settings.etcd_program]
+    key_files = [files.key_path] if files.key_path else []
+    license_dirs = {Path(path).parent for path in files.license_paths}
     if ensure_account(user):
         print(f"Created the account {user}.")
-    # Files in other folders, such as a certificate of the machine, may have other readers.
-    for path in chown_private_files(
-        user, [each for each in (*needed, *key) if each.parent in folders]
-    ):
+    # Files elsewhere, such as a machine-wide certificate, may be shared with other services.
+    dedicated = [path for path in (*required, *key_files) if path.parent in license_dirs]
+    for path in chown_private_files(user, dedicated):
         print(f"{path} now belongs to {user}.")
     if systemd.has_privilege_overrides(name):
-        return
-    # A server starts without the key, unless that opens etcd. But one that signs its answers today
-    # must go on signing.
-    if files.etcd_keys or (installed and not find_unreadable(installed.user, key)):
-        needed += key
-    if closed := find_unreadable(user, [Path(sys.executable), *needed]):
+        return  # The account's permissions do not tell us what the service can access.
+    # The signing key is optional, unless etcd authentication needs it, or the installed service
+    # already signs responses with it and clients may rely on that.
+    if files.etcd_keys or (installed and not find_unreadable(installed.user, key_files)):
+        required += key_files
+    _check_permissions(user, [Path(sys.executable), *required], files.settings.state_dir)
+
+
+def _check_permissions(user: str, required: list[Path], state_dir: Path) -> None:
+    """Raise PalError unless the service account can read its files and write its state."""
+    if path := find_unreadable(user, required):
         raise PalError(
-            f"The account {user} cannot read {closed}. No service was changed.",
-            advice="Put the program below /opt and its files into /etc/palserver, or correct the"
-            " permissions of that file and its folders. Then repeat this command.",
+            f"The account {user} cannot read {path}. No service was changed.",
+            advice="Install palserver under /opt and its files in /etc/palserver, or fix the"
+            " permissions of that file and its parent directories. Then rerun this command.",
         )
-    folder = files.settings.state_dir
-    # systemd itself makes a folder there, and gives it to the account.
-    if folder.parent != SERVICE_STATE_DIR.parent and (closed := find_unwritable(user, folder)):
+    is_created_by_systemd = state_dir.parent == SERVICE_STATE_DIR.parent
+    if not is_created_by_systemd and (path := find_unwritable(user, state_dir)):
         raise PalError(
-            f"The account {user} cannot write {closed}. No service was changed.",
-            advice=f"Create the state folder {folder}, and give it to {user} with chown.",
+            f"The account {user} cannot write {path}. No service was changed.",
+            advice=f"Create the state directory {state_dir}, and chown it to {user}.",
         )

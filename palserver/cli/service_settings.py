@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palclient.secrecy import hide_secrets
@@ -80,27 +81,27 @@ def load_installed_settings(installed: InstalledService | None) -> Settings | No
 
 
 def build_settings(
-    arguments: argparse.Namespace, old: Settings | None, state_dir: Path | None
+    arguments: argparse.Namespace, old: Settings | None, default_dir: Path | None
 ) -> Settings:
-    """Return the settings of the service. ``state_dir`` is its default, unless that is the user's.
+    """Build the settings for a service, making the state directory and etcd path explicit.
 
-    A service has another home and PATH than its installer, so what depends on them becomes a flag.
-    With ``--config``, the service keeps the state folder, and so the seats, of the ``old`` one.
+    Their defaults depend on HOME and PATH, which differ between the installer and the service.
     """
-    named, added = run.read_explicit_settings(arguments), {}
-    if "state_dir" not in named:
-        kept = old.state_dir if old and arguments.config else state_dir
-        added["state_dir"] = kept or run.load_settings(arguments).state_dir
-    if not named.get("etcd") and (arguments.etcd_program or "etcd_program" not in named):
-        with suppress(ConfigError):  # the unit may be for another machine
-            program = find_etcd(arguments.etcd_program)
-            if (
-                arguments.etcd_program
-                or named.get("with_etcd")
-                or _needs_explicit_etcd_path(program, named.get("license", ()))
-            ):
-                added["etcd_program"] = program
-    return run.load_settings(argparse.Namespace(**vars(arguments) | added))
+    explicit = run.read_explicit_settings(arguments)
+    pinned = {}
+    if "state_dir" not in explicit:
+        if old and arguments.config:  # Reinstalling keeps the directory, and thus the checkouts.
+            default_dir = old.state_dir
+        pinned["state_dir"] = default_dir or run.load_settings(arguments).state_dir
+    uses_external_etcd = explicit.get("etcd")
+    is_etcd_path_in_file = "etcd_program" in explicit and not arguments.etcd_program
+    if not uses_external_etcd and not is_etcd_path_in_file:
+        with suppress(ConfigError):  # etcd may only be installed on the target machine.
+            etcd_path = find_etcd(arguments.etcd_program)
+            is_requested = arguments.etcd_program or explicit.get("with_etcd")
+            if is_requested or _needs_explicit_etcd_path(etcd_path, explicit.get("license", ())):
+                pinned["etcd_program"] = etcd_path
+    return run.load_settings(argparse.Namespace(**vars(arguments) | pinned))
 
 
 def _needs_explicit_etcd_path(etcd_path: Path, licenses: Sequence[Path]) -> bool:
@@ -133,34 +134,45 @@ def describe_requirements(files: LoadedFiles) -> Iterator[str]:
 
         member, _ = find_etcd_members(settings, files)
         yield f"Open TCP ports {member.port} and {member.port + 1} for {peer_names} only."
-    yield f"This server waits for {' or '.join(peers)}, since two of the three must be running."
+    yield f"This server waits for {' or '.join(peers)}. Two of the three servers must be running."
 
 
 def warn_about_dropped_settings(old: Settings | None, new: Settings) -> None:
-    """Name each setting of the installed service that the new one lacks."""
+    """Warn about settings of the installed service that reinstalling it would remove."""
     if old is None:
         return
-    gone, kept = [], new.as_dict()
-    for name, value in old.as_dict().items():
+    new_values = new.as_dict()
+    dropped = []
+    for name, old_value in old.as_dict().items():
         if name == "with_etcd" and new.with_etcd is None and not new.etcd:
-            continue  # three SERVER lines mean it
-        had = value if isinstance(value, tuple) else (value,)
-        has = kept[name] if isinstance(kept[name], tuple) else (kept[name],)
-        # Another value of a flag is meant, but another state folder lacks the seats.
-        is_replaced = kept[name] is not None and name != "state_dir" and value is not True
-        if is_replaced and not isinstance(value, tuple):
-            continue
-        for each in had:
-            is_in_folder = name == "license" and each.parent in has
-            if each is not None and each is not False and each not in has and not is_in_folder:
-                flag = f"--{name.replace('_', '-')}"
-                gone.append(flag if each is True else f"{flag} {format_setting(each)}")
-    if gone:
-        remedy = f"write it into {new.config}" if new.config else "add its flag"
+            continue  # This is the default for a cluster, so nothing is lost.
+        flag = f"--{name.replace('_', '-')}"
+        dropped += [
+            flag if value is True else f"{flag} {format_setting(value)}"
+            for value in _find_dropped_values(name, old_value, new_values[name])
+        ]
+    if dropped:
+        remedy = f"add it to {new.config}" if new.config else "add its flag"
         warn(
-            f"These settings of the installed service go: {', '.join(gone)}."
-            f" To keep one, {remedy}, and repeat this command."
+            f"These settings of the installed service will be dropped: {', '.join(dropped)}."
+            f" To keep one, {remedy} and rerun this command."
         )
+
+
+def _find_dropped_values(name: str, old: Any, new: Any) -> Iterator[Any]:
+    """Yield the old values of a setting that the user may have omitted by accident."""
+    # Replacing a single value is deliberate. A new state directory is still reported, because it
+    # loses the current checkouts.
+    is_single_value = old is not True and not isinstance(old, tuple)
+    if is_single_value and new is not None and name != "state_dir":
+        return
+    old_values = old if isinstance(old, tuple) else (old,)
+    new_values = new if isinstance(new, tuple) else (new,)
+    for value in old_values:
+        was_set = value is not None and value is not False
+        is_in_license_dir = name == "license" and value.parent in new_values
+        if was_set and value not in new_values and not is_in_license_dir:
+            yield value
 
 
 def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
@@ -175,8 +187,9 @@ def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
         files = load_server_files(new)
         listen = fill_derived_settings(new, files).listen
         _, port = machine.get_listen_endpoint(files.server, listen)
+        # The port is only test-bound if it differs from the one that the running service reports.
         with suppress(PalError):
-            if old:  # The running server's port is busy now, but will be free after a restart.
+            if old:
                 port = send_command(old.state_dir, "served").get("port", port)
         machine.check_listen_after_restart(files.server, listen, port or 0)
     return files

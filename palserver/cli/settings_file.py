@@ -85,44 +85,48 @@ def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
 
 
 def _parse_lines(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator[_SettingLine]:
-    """Yield the values of the section. No error quotes a whole line, which may be a secret."""
-    name, section, last, has_section = str(path), "", "", False
-    lines = enumerate(_read_lines(path), start=1)
-    for number, whole in [each for each in lines if re.match(r"\s*[^\s#;]", each[1])]:
-        line = whole.strip()
-        if match := _match_section(line):
-            section, last = match[1].strip().lower(), ""
+    """Yield the settings in the ``[palserver]`` section. Raises ConfigError.
+
+    Errors never quote a whole line, because it may contain a secret.
+    """
+    name = str(path)
+    section = ""
+    previous_key = ""
+    has_section = False
+    for number, raw_line in _skip_comments(_read_lines(path)):
+        line = raw_line.strip()
+        if header := _match_section(line):
+            section = header[1].strip().lower()
+            previous_key = ""
             has_section |= section == SECTION
             continue
-        match = _match_setting(line)
-        key = (match[1] if match else line.removeprefix("--")).lower().replace("_", "-")
+        assignment = _match_setting(line)
+        raw_key = assignment[1] if assignment else line.removeprefix("--")
+        key = raw_key.lower().replace("_", "-")
         if section != SECTION:
             if key in actions:
                 message = f"{key} is not in the section [{SECTION}]"
-                raise make_line_error(
-                    name, number, message, f"Write the line [{SECTION}] above it."
-                )
-        elif key in actions and (match or actions[key].nargs == 0):
-            last = key
-            # A list may begin on the next line.
-            if (text := _unquote(match[2]) if match else "yes") or not _is_repeatable(actions[key]):
+                raise make_line_error(name, number, message, f"Add the line [{SECTION}] above it.")
+        elif key in actions and (assignment or actions[key].nargs == 0):
+            previous_key = key
+            text = _unquote(assignment[2]) if assignment else "yes"  # A bare boolean key.
+            if text or not _is_repeatable(actions[key]):  # A list may start on the next line.
                 yield _SettingLine(number, key, text)
-        elif match:
-            raise make_line_error(
-                name,
-                number,
-                f"there is no setting {match[1]}",
-                _advise_on_unknown_key(key, actions),
-            )
-        elif last and _is_repeatable(actions[last]) and whole[0].isspace():
-            yield _SettingLine(number, last, _unquote(line))
+        elif assignment:
+            advice = _advise_on_unknown_key(key, actions)
+            raise make_line_error(name, number, f"there is no setting {raw_key}", advice)
+        elif previous_key and _is_repeatable(actions[previous_key]) and raw_line[0].isspace():
+            yield _SettingLine(number, previous_key, _unquote(line))  # A continuation line.
         else:
-            raise make_line_error(
-                name, number, "this is neither KEY = VALUE nor a comment", _SYNTAX_ADVICE
-            )
+            raise make_line_error(name, number, "expected KEY = VALUE or a comment", _SYNTAX_ADVICE)
     if not has_section:
-        advice = "Check that this is the right file. `palserver init` writes one."
+        advice = "Check that this is the right file, or create one with `palserver init`."
         raise ConfigError(f"{name} has no section [{SECTION}].", path=name, advice=advice)
+
+
+def _skip_comments(lines: list[str]) -> list[tuple[int, str]]:
+    """Return the lines that are neither blank nor comments, with their line numbers."""
+    return [(n, line) for n, line in enumerate(lines, start=1) if re.match(r"\s*[^\s#;]", line)]
 
 
 def _advise_on_unknown_key(key: str, keys: Iterable[str]) -> str:
@@ -159,11 +163,16 @@ def _is_repeatable(action: argparse.Action) -> bool:
 
 
 def _parse_value(action: argparse.Action, text: str, base_dir: Path) -> Any:
+    """Convert a value from the settings file as argparse would convert the equivalent flag.
+
+    Paths are relative to ``base_dir``. Raises ArgumentTypeError or ValueError.
+    """
     if not text:
         raise argparse.ArgumentTypeError("has no value")
+    # File names may legitimately contain undecodable bytes or non-breaking spaces.
     if not text.replace("\t", " ").isprintable() and not re.search("[\udc80-\udcff\xa0]", text):
         raise argparse.ArgumentTypeError("has an invisible character")
-    if action.nargs == 0:
+    if action.nargs == 0:  # A boolean flag.
         if text.lower() not in _BOOLEANS:
             raise argparse.ArgumentTypeError(f"must be yes or no, got {text!r}")
         return _BOOLEANS[text.lower()]
@@ -171,27 +180,32 @@ def _parse_value(action: argparse.Action, text: str, base_dir: Path) -> Any:
         raise argparse.ArgumentTypeError(f"must be {' or '.join(action.choices)}, got {text!r}")
     parse = action.type if callable(action.type) else str
     if action.metavar in FILE_METAVARS | DIRECTORY_METAVARS:
-        if not os.path.lexists(base_dir / text):
-            parse(text)  # it refuses an access key that stands in place of its file
-        words = [str(base_dir / text)]
-        register_safe_path(words[0])
-    else:
-        words = text.replace(",", " ").split() if _is_repeatable(action) else [text]
-    return list(map(parse, words)) if _is_repeatable(action) else parse(words[0])
+        path = str(base_dir / text)
+        if not os.path.lexists(path):
+            parse(text)  # Raises if this is a secret key instead of the path to a key file.
+        register_safe_path(path)  # Exempt the path from secret redaction in messages.
+        return [parse(path)] if _is_repeatable(action) else parse(path)
+    if _is_repeatable(action):
+        return [parse(item) for item in text.replace(",", " ").split()]
+    return parse(text)
 
 
 def render_template(parser: argparse.ArgumentParser, values: Mapping[str, str]) -> str:
-    """Return a file with these values by their keys, and all other keys as comments."""
+    """Generate a documented settings file that sets ``values`` and comments out all other keys."""
     lines = [_TEMPLATE_HEADER, f"[{SECTION}]"]
     for key, action in get_actions_by_key(parser).items():
-        if action.help != argparse.SUPPRESS:
-            meaning = (action.help or "") % vars(action)
-            if action.dest == "state_dir":  # its help has the default of this user, not the service
-                meaning = meaning.partition(" (default")[0]
-            sample = (
-                "yes" if action.nargs == 0 else action.metavar or next(iter(action.choices or "X"))
-            )
-            comment = textwrap.wrap(meaning[0].upper() + meaning[1:] + ".", 96)
-            setting = f"{key} = {values[key]}" if key in values else f"#{key} = {sample}"
-            lines += ["", *(f"# {each}" for each in comment), setting]
+        if action.help == argparse.SUPPRESS:
+            continue
+        help_text = (action.help or "") % vars(action)
+        if action.dest == "state_dir":  # The default shown is this user's, not the service's.
+            help_text = help_text.partition(" (default")[0]
+        comment = textwrap.wrap(help_text[0].upper() + help_text[1:] + ".", 96)
+        setting = f"{key} = {values[key]}" if key in values else f"#{key} = {_placeholder(action)}"
+        lines += ["", *(f"# {line}" for line in comment), setting]
     return "\n".join([*lines, ""])
+
+
+def _placeholder(action: argparse.Action) -> str:
+    if action.nargs == 0:
+        return "yes"
+    return str(action.metavar or next(iter(action.choices or "X")))

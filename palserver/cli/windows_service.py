@@ -111,49 +111,59 @@ def _build_command_line(name: str, flags: Sequence[str]) -> str:
     return command
 
 
-def _install(name: str, arguments: argparse.Namespace, state_dir: Path) -> None:
+def _install(name: str, arguments: argparse.Namespace, default_dir: Path) -> None:
+    """Install or update the service and start it, rolling back if it fails to start."""
     installed = _read_installed(name)
-    old = service_settings.load_installed_settings(installed)
-    settings = service_settings.build_settings(arguments, old, state_dir)
-    had = installed.user.rpartition("\\")[2] if installed else ""
-    is_kept = arguments.config and had.lower() in BUILTIN_ACCOUNTS
-    user = arguments.user or (had if is_kept else "LocalSystem")
-    if user.lower() not in BUILTIN_ACCOUNTS:
-        raise ConfigError(
-            f"--user must be LocalSystem, LocalService or NetworkService, got {user}.",
-            advice="Set an account with a password in services.msc, after the installation.",
-        )
+    old_settings = service_settings.load_installed_settings(installed)
+    settings = service_settings.build_settings(arguments, old_settings, default_dir)
+    old_user = installed.user.rpartition("\\")[2] if installed else ""
+    user = _choose_account(arguments, old_user)
     account, sids = BUILTIN_ACCOUNTS[user.lower()]
     flags = run.settings_to_flags(settings)
-    service_settings.redact_keys(flags, settings)  # for its warnings
-    command, folder = _build_command_line(name, flags), settings.state_dir
-    service_settings.warn_about_dropped_settings(old, settings)
-    if had and had.lower() != user.lower():
-        service_settings.warn(f"The service will run as {user}, not as {had}.")
-    files = service_settings.validate_startup(old, settings)
+    service_settings.redact_keys(flags, settings)  # Called only for its warnings.
+    command = _build_command_line(name, flags)
+    state_dir = settings.state_dir
+    service_settings.warn_about_dropped_settings(old_settings, settings)
+    if old_user and old_user.lower() != user.lower():
+        service_settings.warn(f"The service will run as {user}, not as {old_user}.")
+    files = service_settings.validate_startup(old_settings, settings)
     with _wrap_os_errors(f"install the service {name}"):
-        create_state_dir(folder)
-        earlier = services.read_command(name)
+        create_state_dir(state_dir)
+        old_command = services.read_command(name)
         _stop_if_installed(name)
         services.configure(name, command, account=account, description=DESCRIPTION)
-        # A folder that has other uses keeps its permissions.
-        if folder.parent == SERVICE_STATE_DIR.parent or not any(folder.iterdir()):
-            for path in (folder, *folder.iterdir()):
+        # Leave the permissions alone if the directory may have other uses.
+        if state_dir.parent == SERVICE_STATE_DIR.parent or not any(state_dir.iterdir()):
+            for path in (state_dir, *state_dir.iterdir()):
                 make_private(path, also=sids)
-        (folder / FAILURE_FILE).unlink(missing_ok=True)
+        (state_dir / FAILURE_FILE).unlink(missing_ok=True)
     try:
         _start_service(name, settings, account)
     except PalError as error:
-        is_other = installed and (earlier, installed.user) != (command, account)
-        if installed and earlier and is_other and _restore_service(name, earlier, installed.user):
-            advice = "The earlier service is back, and runs."
-            raise PalError(error.message.replace(_STILL_INSTALLED, ""), advice=advice) from error
+        if installed and old_command:
+            has_changed = (old_command, installed.user) != (command, account)
+            if has_changed and _restore_service(name, old_command, installed.user):
+                message = error.message.replace(_STILL_INSTALLED, "")
+                advice = "The previous service was restored and is running."
+                raise PalError(message, advice=advice) from error
         raise
-    print(f"The service {name} runs as {account}, and starts at each boot. State folder: {folder}")
-    if default_state_dir() != folder:
-        print("Give the other commands of palserver that folder with --state-dir.")
+    print(f"The service {name} runs as {account} and starts at boot. State directory: {state_dir}")
+    if default_state_dir() != state_dir:
+        print("Pass this directory to other palserver commands with --state-dir.")
     print(*service_settings.describe_requirements(files), sep="\n")
     service_settings.print_config_warnings(files)
+
+
+def _choose_account(arguments: argparse.Namespace, old_user: str) -> str:
+    """Choose the built-in account to run as. Reinstalling with ``--config`` keeps the old one."""
+    keep_old_user = arguments.config and old_user.lower() in BUILTIN_ACCOUNTS
+    user: str = arguments.user or (old_user if keep_old_user else "LocalSystem")
+    if user.lower() not in BUILTIN_ACCOUNTS:
+        raise ConfigError(
+            f"--user must be LocalSystem, LocalService or NetworkService, got {user}.",
+            advice="To use an account with a password, set it in services.msc after installing.",
+        )
+    return user
 
 
 def _restore_service(name: str, command: str, account: str) -> bool:

@@ -112,19 +112,21 @@ class ConsoleApp:
         await response(scope, receive, send)
 
     def _check_origin(self, http: Request) -> None:
-        guard = self._node.guard
+        """Reject unknown Host headers and cross-site requests, to stop DNS rebinding and CSRF."""
+        check = self._node.guard.check_host_and_origin
+        # Check Host alone first, so that the error can explain how to allow the name.
         try:
-            guard.check_host_and_origin([f for f in http.headers.raw if f[0] == b"host"])
+            check([(name, value) for name, value in http.headers.raw if name == b"host"])
         except Refused as refused:
             advice = self._advise_alias(http.headers["host"])
             raise Refused(f"{refused} {advice}", status=403) from None
-        # That header lets a program use any name. The console is for browsers.
-        guard.check_host_and_origin([f for f in http.headers.raw if f[0] != CLIENT_HEADER])
+        # CLIENT_HEADER lets API clients use any host name. It must not apply to the console.
+        check([(name, value) for name, value in http.headers.raw if name != CLIENT_HEADER])
         site = http.headers.get("sec-fetch-site", "none")
         if http.method == "POST" and site not in {"none", "same-origin"}:
             raise Refused(
-                "Nothing was changed, because this form was sent from a page of another web site."
-                " Open the console by its own address, and repeat the action there.",
+                "Nothing was changed, because this form was submitted from another website."
+                " Open the console directly and try again.",
                 status=403,
             )
 
@@ -140,49 +142,53 @@ class ConsoleApp:
         return f"If this name belongs to the server, {step}."
 
     async def _read_request(self, http: Request) -> PageRequest:
-        content, token = http.scope["query_string"], ""
+        """Parse the query or form fields, and accept the session cookie on a secure connection."""
+        content = http.scope["query_string"]
         if http.method == "POST":
             content = b""
-            async for part in http.stream():
-                content += part
+            async for chunk in http.stream():
+                content += chunk
                 if len(content) > MAX_FORM_BYTES:
                     raise body_too_large_error(MAX_FORM_BYTES)
+        token = ""
         cookie = http.cookies.get(_cookie_name(http, self._node))
         if cookie and _is_secure_connection(http):
-            token = self._sessions.read_token(
-                cookie, read_password_or_default(self._node.settings.state_dir)
-            )
-        fields = dict(parse_qsl(content.decode(errors="replace")))
-        node, execute = self._node, self._run_command
+            password = read_password_or_default(self._node.settings.state_dir)
+            token = self._sessions.read_token(cookie, password)
         return PageRequest(
-            node=node, run_command=execute, http=http, fields=fields, session_token=token
+            node=self._node,
+            run_command=self._run_command,
+            http=http,
+            fields=dict(parse_qsl(content.decode(errors="replace"))),
+            session_token=token,
         )
 
     async def _route(self, request: PageRequest) -> Response:
-        method, path = request.http.method.replace("HEAD", "GET"), request.http.scope["path"]
+        """Dispatch a request, enforcing login and CSRF protection on protected routes."""
+        method = request.http.method.replace("HEAD", "GET")
+        path = request.http.scope["path"]
         if handler := self._public_routes.get((method, path)):
             return await handler(request)
-        if (handler := self._protected_routes.get((method, path))) is None:
-            if allowed := [
-                each for each, at in (*self._public_routes, *self._protected_routes) if at == path
-            ]:
+        handler = self._protected_routes.get((method, path))
+        if handler is None:
+            routes = (*self._public_routes, *self._protected_routes)
+            if allowed := [verb for verb, route_path in routes if route_path == path]:
                 return Response(status_code=405, headers={"allow": ", ".join(allowed)})
             return request.render_message(404, "Not found", "The console has no such page.")
         if not request.session_token:
             if method == "POST":
-                return self._render_login(
-                    request, 401, "Your session has ended; nothing was changed."
-                )
+                text = "Your session has expired, so nothing was changed."
+                return self._render_login(request, 401, text)
             query = request.http.scope["query_string"].decode("latin-1")
             return RedirectResponse(build_url(LOGIN_PATH, next=f"{path}?{query}".rstrip("?")), 303)
-        given = request.field("token").encode()
-        if method == "POST" and not hmac.compare_digest(given, request.session_token.encode()):
-            text = "The form is not from this session. Open its page again."
+        csrf_token = request.field("token").encode()
+        if method == "POST" and not hmac.compare_digest(csrf_token, request.session_token.encode()):
+            text = "This form belongs to a different session. Reopen the page and try again."
             return request.render_message(403, "Nothing was changed", text)
         try:
             return await handler(request)
         except PalError as error:
-            return request.render_message(409, "That has not worked", str(error))
+            return request.render_message(409, "The request failed", str(error))
 
     # --- login ------------------------------------------------------------------------------------
 
@@ -214,9 +220,8 @@ class ConsoleApp:
         if not await self._verify_password(request, password):
             return self._render_login(request, 401, "The password is wrong.")
         self._throttle.reset(address)
-        return _set_session_cookie(
-            self._redirect_after_login(request), request, self._sessions.create_cookie(password)
-        )
+        response = self._redirect_after_login(request)
+        return _set_session_cookie(response, request, self._sessions.create_cookie(password))
 
     async def _verify_password(self, request: PageRequest, password: PasswordHash) -> bool:
         """Check the submitted password off the event loop, and record the attempt for auditing."""

@@ -67,7 +67,7 @@ SORT_KEYS: Mapping[str, Callable[[CheckoutRow], Any]] = {
 }
 
 
-class FeatureCheckouts:
+class FeatureCheckoutList:
     """The rows for one feature: its holders, oldest first, followed by its queue.
 
     Attributes:
@@ -82,41 +82,41 @@ class FeatureCheckouts:
         self._sort_cache: dict[tuple[str, bool], list[CheckoutRow]] = {}
 
     def add(self, row: CheckoutRow) -> None:
-        """Add the next checkout."""
+        """Append a checkout to the queue or the holder list, and update the per-state totals."""
         if row.state == "queued":
             self._queue.append(row._replace(queue_position=len(self._queue) + 1))
-        else:
-            self._holders.append(row)
-            self._public_holders += [row] if row.state != "shared" else []
-        self.counts[row.state] += 1 if row.state == "queued" else row.seats
+            self.counts["queued"] += 1
+            return
+        self._holders.append(row)
+        self.counts[row.state] += row.seats
+        if row.state != "shared":  # Only administrators see checkouts that share another's seat.
+            self._public_holders.append(row)
 
-    def search(self, words: Sequence[str], order: str, *, is_admin: bool) -> list[CheckoutRow]:
-        """Return those that have each of these words, or are in that state.
+    def search(self, terms: Sequence[str], order: str, *, is_admin: bool) -> list[CheckoutRow]:
+        """Return the checkouts that match all search terms, sorted by the column ``order``.
 
-        Only an administrator sees, or can search or sort by, what the usage report leaves out:
-        addresses, shared seats, and the end of a long queue. ``order`` is one of `SORT_KEYS`, after a
-        minus for the reverse; any other leaves the list as it is.
+        A leading ``-`` reverses the order, and unknown columns are ignored. Only administrators can
+        see, search or sort by non-public data: IP addresses, shared seats and a long queue's tail.
         """
-        found = (
-            self._holders + self._queue
-            if is_admin
-            else self._public_holders + self._queue[:MAX_PAGE_ENTRIES]
-        )
+        if is_admin:
+            rows = self._holders + self._queue
+        else:
+            rows = self._public_holders + self._queue[:MAX_PAGE_ENTRIES]
         column = order.removeprefix("-")
         if column in SORT_KEYS and (is_admin or column != "address"):
             if (order, is_admin) not in self._sort_cache:
-                found.sort(key=SORT_KEYS[column], reverse=column != order)
-                self._sort_cache[order, is_admin] = found
-            found = self._sort_cache[order, is_admin]
-        for word in words:
-            found = [
+                rows.sort(key=SORT_KEYS[column], reverse=order.startswith("-"))
+                self._sort_cache[order, is_admin] = rows
+            rows = self._sort_cache[order, is_admin]
+        for term in terms:
+            rows = [
                 row
-                for row in found
-                if word in row.search_text
-                or word == row.state
-                or (is_admin and word in row.address)
+                for row in rows
+                if term in row.search_text
+                or term == row.state
+                or (is_admin and term in row.address)
             ]
-        return found
+        return rows
 
 
 class CheckoutListCache:
@@ -125,10 +125,10 @@ class CheckoutListCache:
     def __init__(self, node: ServerNode) -> None:
         self._node = node
         self._lock = asyncio.Lock()
-        self._by_feature: Mapping[str, FeatureCheckouts] = {}
+        self._by_feature: Mapping[str, FeatureCheckoutList] = {}
         self._expires_at = 0.0
 
-    async def read(self) -> Mapping[str, FeatureCheckouts]:
+    async def read(self) -> Mapping[str, FeatureCheckoutList]:
         """Return the checkouts by feature. For a large table, they can be a few seconds old."""
         async with self._lock:
             if clock.elapsed_s() >= self._expires_at:
@@ -139,36 +139,49 @@ class CheckoutListCache:
         return self._by_feature
 
 
-async def _group_by_feature(seats: list[SeatRecord]) -> tuple[dict[str, FeatureCheckouts], float]:
-    found: dict[str, FeatureCheckouts] = defaultdict(FeatureCheckouts)
+async def _group_by_feature(
+    seats: list[SeatRecord],
+) -> tuple[dict[str, FeatureCheckoutList], float]:
+    """Build each feature's display rows, oldest first, and also return the CPU time used.
+
+    Works in batches so that a large table does not block the event loop.
+    """
+    by_feature: dict[str, FeatureCheckoutList] = defaultdict(FeatureCheckoutList)
     seats.sort(key=attrgetter("seq"))
-    cost_s = 0.0
+    cpu_time_s = 0.0
     for start in range(0, len(seats), BATCH_SIZE):
-        began = time.thread_time()
+        started_at = time.thread_time()
         for seat in seats[start : start + BATCH_SIZE]:
             if seat.feature != REMOVED_POOL:
-                found[get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)].add(_build_row(seat))
-        cost_s += time.thread_time() - began
+                feature = get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)
+                by_feature[feature].add(_build_row(seat))
+        cpu_time_s += time.thread_time() - started_at
         await asyncio.sleep(0)
-    return dict(found), cost_s
+    return dict(by_feature), cpu_time_s
 
 
 def _build_row(seat: SeatRecord) -> CheckoutRow:
+    """Convert a stored seat record to a row of the console's checkout table."""
     grant = require_grant(seat)
     holder = grant.holder_with_metadata
-    address, seats = holder.get(ADDRESS_KEY, ""), grant.count
+    address = holder.get(ADDRESS_KEY, "")
+    seats = grant.count
     if is_queue_record(seat):
-        state, address, seats = "queued", holder.get("address", ""), holder["count"]
-        holder = holder["holder"]
+        state = "queued"
+        queued_request = holder  # A queue record stores the whole request in place of the holder.
+        address = queued_request.get("address", "")
+        seats = queued_request["count"]
+        holder = queued_request["holder"]
     elif grant.borrowed_until:
         state = "borrowed"
+    elif is_group_member(seat):
+        state = "shared"
     else:
-        state = (
-            "shared" if is_group_member(seat) else "lingering" if is_lingering(grant) else "held"
-        )
-    user, host, app = holder.get("user", ""), holder.get("host", ""), holder.get("app", "")
-    words = f"{user}@{host} {app}".casefold()
-    times = grant.granted_at, grant.borrowed_until
-    # A checkout without a version asks for version 0.
-    version = "" if grant.version == "0" else grant.version
-    return CheckoutRow(state, user, host, app, address, version, seats, *times, words)
+        state = "lingering" if is_lingering(grant) else "held"
+    user = holder.get("user", "")
+    host = holder.get("host", "")
+    app = holder.get("app", "")
+    search_text = f"{user}@{host} {app}".casefold()
+    period = (grant.granted_at, grant.borrowed_until)
+    version = "" if grant.version == "0" else grant.version  # "0" means that none was requested.
+    return CheckoutRow(state, user, host, app, address, version, seats, *period, search_text)

@@ -56,26 +56,35 @@ class LoginThrottle:
         self._remote_times: deque[float] = deque(maxlen=MAX_REMOTE_ATTEMPTS_PER_MINUTE)
 
     def try_attempt(self, address: str) -> float:
-        """Count a try and return 0, or return the seconds until the next one is allowed.
+        """Count a login attempt and return 0, or return the seconds to wait if it is rate-limited.
 
-        It counts before the password is checked, so that many at once gain nothing.
+        Call this before checking the password, so that parallel attempts cannot bypass the limit.
         """
         now = clock.elapsed_s()
-        self._attempts = {
-            each: was for each, was in self._attempts.items() if was[1] + HOUR_S > now
-        }
-        count, free_at = self._attempts.get(address, (0, now))
-        # Other machines cannot lock out the one who sits at the server.
-        if address != LOCAL_CLIENT and len(self._remote_times) == MAX_REMOTE_ATTEMPTS_PER_MINUTE:
-            free_at = max(free_at, self._remote_times[0] + 60)
-        if free_at > now:
-            return free_at - now
-        beyond = min(count + 1 - ATTEMPTS_BEFORE_LOCKOUT, 10)
-        wait_s = min(MIN_LOCKOUT_S * 2**beyond, MAX_LOCKOUT_S) if beyond >= 0 else 0
-        self._attempts[address] = count + 1, now + wait_s
-        if address != LOCAL_CLIENT:
+        self._prune_inactive_addresses(now)
+        attempts, locked_until = self._attempts.get(address, (0, now))
+        # The global limit exempts local clients, so remote ones cannot lock the administrator out.
+        is_remote = address != LOCAL_CLIENT
+        if is_remote and len(self._remote_times) == MAX_REMOTE_ATTEMPTS_PER_MINUTE:
+            locked_until = max(locked_until, self._remote_times[0] + 60)
+        if locked_until > now:
+            return locked_until - now
+        attempts += 1
+        lockout_s = 0.0
+        if attempts >= ATTEMPTS_BEFORE_LOCKOUT:
+            exponent = min(attempts - ATTEMPTS_BEFORE_LOCKOUT, 10)
+            lockout_s = min(MIN_LOCKOUT_S * 2**exponent, MAX_LOCKOUT_S)
+        self._attempts[address] = (attempts, now + lockout_s)
+        if is_remote:
             self._remote_times.append(now)
         return 0.0
+
+    def _prune_inactive_addresses(self, now: float) -> None:
+        self._attempts = {
+            address: (attempts, locked_until)
+            for address, (attempts, locked_until) in self._attempts.items()
+            if locked_until + HOUR_S > now
+        }
 
     def reset(self, address: str) -> None:
         """Clear an address's attempts after a successful login."""

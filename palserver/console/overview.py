@@ -9,7 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from palserver.config.message_context import replace_flags_with_ini_keys
-from palserver.console.holders import CheckoutListCache, FeatureCheckouts
+from palserver.console.holders import CheckoutListCache, FeatureCheckoutList
 from palserver.console.page_request import PageRequest
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.model.alerts import ServerHealth
@@ -63,54 +63,67 @@ class OverviewPage:
         self._checkouts = CheckoutListCache(node)
 
     async def show(self, request: PageRequest) -> Response:
-        """Render the page.
-
-        Its fields are the search ``q``, one ``feature``, ``sort`` and ``skip`` for the holders, and
-        ``all`` for a summary without a limit.
-        """
-        node, may_see = self._node, _can_view_usage(request)
-        is_served = node.state() in {"master", "standby", "starting"}
-        features, licenses = [], []
-        if may_see and is_served:
+        """Render the home page, including seats and licenses only if the visitor may view them."""
+        node = self._node
+        is_admin = bool(request.session_token)
+        can_view_usage = _can_view_usage(request)
+        has_seat_data = node.state() in {"master", "standby", "starting"}
+        features = []
+        if can_view_usage and has_seat_data:
             features = list(_search_features(request, await self._checkouts.read()))
-        if request.session_token or (may_see and is_served):
-            licenses = _build_license_rows(node, is_admin=bool(request.session_token))
-        if len(features) > MAX_LARGE_TILES:
-            features.sort(key=_demand_sort_key, reverse=True)
-        tiles = features if request.field("all") else features[:MAX_TILES]
-        detailed = [each for each in features if each["found"] or each["reserved"]]
-        shown = features if len(features) == 1 else detailed[:MAX_FEATURE_TABLES]
-        conditions = node.health_by_server()
-        servers = list(_describe_servers(node, conditions))
-        warnings = _group_warnings(servers)
-        cause = replace_flags_with_ini_keys(
-            node.suspension_reason or node.store.view().cause, node.settings
-        )
+        licenses = []
+        if is_admin or (can_view_usage and has_seat_data):
+            licenses = _build_license_rows(node, is_admin=is_admin)
         return request.render(
             "overview",
-            health=_get_cluster_health(node, servers),
-            cause="" if any(cause in text for text in warnings) else cause,
-            servers=servers,
-            warnings=warnings,
-            may_see=may_see,
-            is_served=is_served,
-            features=shown,
-            more_features=len(detailed[MAX_FEATURE_TABLES:]),
-            tiles=tiles if len(features) > 1 else [],
-            has_small_tiles=len(features) > MAX_LARGE_TILES,
-            feature_count=len(features),
-            full_count=sum(each["in_use"] >= each["total"] > 0 for each in features),
-            rows=max(
-                MIN_ROWS_PER_FEATURE, ROWS_PER_PAGE // max(1, sum(bool(f["found"]) for f in shown))
-            ),
+            **_build_feature_context(features, show_all=bool(request.field("all"))),
+            **_build_status_context(node),
+            can_view_usage=can_view_usage,
+            has_seat_data=has_seat_data,
             skip=request.int_field("skip"),
             licenses=licenses[:MAX_LICENSE_ROWS],
             more_licenses=len(licenses) - MAX_LICENSE_ROWS,
         )
 
 
+def _build_feature_context(features: list[dict[str, Any]], *, show_all: bool) -> dict[str, Any]:
+    """Build the template variables for the feature list, limiting its size on large sites.
+
+    Each feature gets a summary tile, and those in use also get a table of checkouts. A single
+    feature is shown as just a table.
+    """
+    has_small_tiles = len(features) > MAX_LARGE_TILES
+    if has_small_tiles:
+        features.sort(key=_demand_sort_key, reverse=True)
+    tiles = features if show_all else features[:MAX_TILES]
+    active = [feature for feature in features if feature["checkouts"] or feature["reserved"]]
+    detailed = features if len(features) == 1 else active[:MAX_FEATURE_TABLES]
+    table_count = sum(bool(feature["checkouts"]) for feature in detailed)
+    return {
+        "features": detailed,
+        "more_features": len(active[MAX_FEATURE_TABLES:]),
+        "tiles": tiles if len(features) > 1 else [],
+        "has_small_tiles": has_small_tiles,
+        "feature_count": len(features),
+        "full_count": sum(feature["in_use"] >= feature["total"] > 0 for feature in features),
+        "rows": max(MIN_ROWS_PER_FEATURE, ROWS_PER_PAGE // max(1, table_count)),
+    }
+
+
 def _demand_sort_key(feature: Mapping[str, Any]) -> tuple[bool, float]:
     return bool(feature["queued"]), feature["in_use"] / max(feature["total"], 1)
+
+
+def _build_status_context(node: ServerNode) -> dict[str, Any]:
+    """Build the template variables for cluster health, servers, warnings and any outage's cause."""
+    servers = list(_describe_servers(node, node.health_by_server()))
+    warnings = _group_warnings(servers)
+    cause = node.suspension_reason or node.store.view().cause
+    cause = replace_flags_with_ini_keys(cause, node.settings)
+    if any(cause in warning for warning in warnings):
+        cause = ""  # Do not show it twice.
+    health = _get_cluster_health(node, servers)
+    return {"health": health, "cause": cause, "servers": servers, "warnings": warnings}
 
 
 def _get_cluster_health(node: ServerNode, servers: Sequence[Mapping[str, Any]]) -> str:
@@ -141,100 +154,108 @@ def _group_warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
 
 
 def _describe_servers(
-    node: ServerNode, conditions: Mapping[str, ServerHealth]
+    node: ServerNode, health_by_server: Mapping[str, ServerHealth]
 ) -> Iterator[dict[str, Any]]:
-    view, is_triad = node.store.view(), len(node.config.triad) > 1
-    for role, name in zip(Role, node.config.triad, strict=False):
-        if is_own := role is node.files.role:
+    """Yield the data for each server's status card, as seen from this server."""
+    view = node.store.view()
+    server_names = node.config.triad  # One or three PORT@HOST names, in role order.
+    scheme = "https" if node.files.tls else "http"
+    for role, configured_name in zip(Role, server_names, strict=False):
+        is_local = role is node.files.role
+        if is_local:
             state = "waiting" if _is_blocked_by_split_brain(node) else node.state()
         elif role in view.reachable_peers:
             state = "master" if role is view.master else "standby"
         else:
             state = "absent"
-        port, _, host = name.partition("@")
-        health, warnings = conditions.get(node.name if is_own else name, ("", ()))
+        name = node.name if is_local else configured_name
+        health, warnings = health_by_server.get(name, ("", ()))
         if state == "standby" and health == "starting":
-            state = health
+            state = "starting"
+        port, _, host = configured_name.partition("@")
         yield {
-            "name": node.name if is_own else name,
-            "role": role.value if is_triad else "single server",
+            "name": name,
+            "role": role.value if len(server_names) > 1 else "single server",
             "state": state,
             "fault": health if health in FAULT_STATES else "",
             "warnings": warnings,
-            "is_own": is_own,
-            "url": f"{'https' if node.files.tls else 'http'}://{host}:{port}/" if port else "",
+            "is_local": is_local,
+            "url": f"{scheme}://{host}:{port}/" if port else "",
         }
 
 
 def _search_features(
-    request: PageRequest, holdings: Mapping[str, FeatureCheckouts]
+    request: PageRequest, checkouts_by_feature: Mapping[str, FeatureCheckoutList]
 ) -> Iterator[dict[str, Any]]:
-    """Yield the features that match the search, each with what was ``found`` in it."""
-    node, only, nobody = request.node, request.field("feature"), FeatureCheckouts()
+    """Yield the seat counts and matching checkouts of each feature that matches the search."""
+    node = request.node
+    is_admin = bool(request.session_token)
+    selected_feature = request.field("feature")
+    no_checkouts = FeatureCheckoutList()
     pools = {pool["feature"]: pool for pool in node.pool_usage()} or _summarize_licensed_pools(node)
-    words = request.field("q").casefold().split()[:MAX_SEARCH_TERMS]
-    for name in {**pools, **holdings}:
-        if only in {"", name}:
-            every = holdings.get(name, nobody)
-            others = [word for word in words if word not in name.casefold()]
-            found = every.search(
-                others, request.field("sort"), is_admin=bool(request.session_token)
-            )
-            if found or only or not others:
-                pool = pools.get(name, {})
-                yield {
-                    "name": name,
-                    "found": found,
-                    "total": pool.get("total", 0),
-                    "reserved": pool.get("reserved", 0),
-                    "in_use": node.seats_in_use(name),
-                    "borrowed": every.counts["borrowed"],
-                    "queued": every.counts["queued"],
-                }
+    terms = request.field("q").casefold().split()[:MAX_SEARCH_TERMS]
+    for name in {**pools, **checkouts_by_feature}:
+        if selected_feature and name != selected_feature:
+            continue
+        checkouts = checkouts_by_feature.get(name, no_checkouts)
+        # Terms that do not match the feature's name must match one of its checkouts.
+        checkout_terms = [term for term in terms if term not in name.casefold()]
+        matches = checkouts.search(checkout_terms, request.field("sort"), is_admin=is_admin)
+        if matches or selected_feature or not checkout_terms:
+            pool = pools.get(name, {})
+            yield {
+                "name": name,
+                "checkouts": matches,
+                "total": pool.get("total", 0),
+                "reserved": pool.get("reserved", 0),
+                "in_use": node.seats_in_use(name),
+                "borrowed": checkouts.counts["borrowed"],
+                "queued": checkouts.counts["queued"],
+            }
 
 
 def _summarize_licensed_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
-    """Return the totals by this server's files. Only a master counts reservations."""
-    config, pools = node.config, {}
+    """Compute each feature's seat total from the local license, for use on a standby server.
+
+    Reservations are omitted, because only the master tracks them.
+    """
+    config = node.config
+    # The options file only matters here if it caps overdraft seats (extras beyond those purchased).
     has_overdraft = any(line.is_overdraft for lines in config.lines.values() for line in lines)
-    rules = (
-        build_option_rules(config.options, config.lines)
-        if config.options and has_overdraft
-        else None
-    )
-    for name, lines in config.lines.items():
-        pools[name] = summarize_pool(
-            lines, node.license_time_s(), rules.max_overdraft(name) if rules else None
-        )
+    rules = None
+    if config.options and has_overdraft:
+        rules = build_option_rules(config.options, config.lines)
+    pools = {}
+    for feature, lines in config.lines.items():
+        max_overdraft = rules.max_overdraft(feature) if rules else None
+        pools[feature] = summarize_pool(lines, node.license_time_s(), max_overdraft)
     return pools
 
 
 def _build_license_rows(node: ServerNode, *, is_admin: bool) -> list[dict[str, Any]]:
-    """Return each line, or without login the sum of each feature; what ends first comes first.
+    """Build the rows of the license table, sorted by expiration date.
 
-    Rival orders have no sum, so their lines are always shown.
+    Administrators see every license line. Others see one total per feature, unless its licenses
+    overlap: those share their seats, so they cannot be added up.
     """
-    wall_s, rows = node.license_time_s(), []
-    for name, lines in node.files.lines.items():
+    now_s = node.license_time_s()
+    warning_period_s = node.settings.warning_period_s
+    rows = []
+    for feature, lines in node.files.lines.items():
         if is_admin or has_overlapping_orders(lines):
             for line in lines:
-                row = _build_license_row(name, line, wall_s, node.settings.warning_period_s)
-                shared = (
-                    largest_order_size(all_spans(lines), line.overlap_group)
-                    if line.overlap_group
-                    else 0
-                )
-                rows.append(row | {"shared": shared, "source": line.source if is_admin else ""})
+                row = _build_license_row(feature, line, now_s, warning_period_s)
+                if line.overlap_group:
+                    row["shared_seats"] = largest_order_size(all_spans(lines), line.overlap_group)
+                if not is_admin:
+                    row["source"] = ""  # Hide the license file's name.
+                rows.append(row)
         else:
-            valid = [line for line in lines if line.is_valid_at(wall_s)]
-            row = _build_license_row(
-                name,
-                max(valid or lines, key=lambda line: line.until_s),
-                wall_s,
-                node.settings.warning_period_s,
-            )
-            rows.append(row | summarize_pool(lines, wall_s) | {"source": "", "starts": ""})
-    return sorted(rows, key=lambda row: row["left_s"])
+            valid_lines = [line for line in lines if line.is_valid_at(now_s)]
+            last_to_expire = max(valid_lines or lines, key=lambda line: line.until_s)
+            row = _build_license_row(feature, last_to_expire, now_s, warning_period_s)
+            rows.append(row | summarize_pool(lines, now_s) | {"source": "", "starts": ""})
+    return sorted(rows, key=lambda row: row["remaining_s"])
 
 
 def _build_license_row(
@@ -245,11 +266,11 @@ def _build_license_row(
         "feature": feature,
         "version": line.version,
         "total": line.seats,
-        "overdraft": line.seats * line.is_overdraft,
-        "shared": 0,
+        "overdraft": line.seats if line.is_overdraft else 0,
+        "shared_seats": 0,
         "starts": format_utc(line.from_s)[:10] if line.from_s > now_s else "",
         "expires": format_expiry_date(line.until_s),
-        "left_s": line.until_s - now_s,
-        "ends_soon": line.until_s <= now_s + warning_period_s,
+        "remaining_s": line.until_s - now_s,
+        "expires_soon": line.until_s <= now_s + warning_period_s,
         "source": line.source,
     }

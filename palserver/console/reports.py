@@ -66,31 +66,33 @@ async def show_events(request: PageRequest) -> Response:
 
 
 async def show_usage(request: PageRequest) -> Response:
-    """Show the report of a period, with the chart of ``palserver report --html``."""
+    """Show the usage report for the requested date range."""
     try:
         since, until = _parse_date_range(request)
     except ValueError:
         return _render_date_range_error(request)
     report = await _load_report(request, since, until, by_group=True)
+    return await asyncio.to_thread(_render_usage, request, report, since, until)
 
-    def render() -> Response:
-        days, only = split_by_feature(report.days), request.field("feature")
-        names = [name for name in days if only in {"", name}]
-        licensed = [name for name in names if any(d["limit"] or d["peak"] for d in days[name])]
-        # The chart has only numbers and dates.
-        charts = {name: Markup("".join(render_chart(days[name]))) for name in licensed[:MAX_CHARTS]}  # noqa: S704
-        return request.render(
-            "usage",
-            report=report,
-            since=since,
-            until=until,
-            charts=charts,
-            legend=Markup(LEGEND),  # noqa: S704
-            users=split_by_feature(report.users),
-            groups=split_by_feature(report.groups or ()),
-        )
 
-    return await asyncio.to_thread(render)
+def _render_usage(request: PageRequest, report: HistoryReport, since: str, until: str) -> Response:
+    """Render the usage page, with a daily chart for each feature that was licensed or used."""
+    days = split_by_feature(report.days)
+    selected_feature = request.field("feature")
+    names = [name for name in days if not selected_feature or name == selected_feature]
+    charted = [name for name in names if any(day["limit"] or day["peak"] for day in days[name])]
+    # Charts contain only numbers and dates, so they need no escaping.
+    charts = {name: Markup("".join(render_chart(days[name]))) for name in charted[:MAX_CHARTS]}  # noqa: S704
+    return request.render(
+        "usage",
+        report=report,
+        since=since,
+        until=until,
+        charts=charts,
+        legend=Markup(LEGEND),  # noqa: S704
+        users=split_by_feature(report.users),
+        groups=split_by_feature(report.groups or ()),
+    )
 
 
 async def send_csv(request: PageRequest) -> Response:
@@ -129,7 +131,8 @@ async def _load_report(
     """
     node = request.node
     options = node.files.options
-    options = options if by_group and options and options.groups else None
+    if not (by_group and options and options.groups):
+        options = None
     query = {"since": since, "until": until, "hosts": has_host_groups(options)}
     peer_history = await request.run_command("history", query)
     return await asyncio.to_thread(

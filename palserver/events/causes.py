@@ -46,38 +46,51 @@ def _redact_feature_name(denial: UsageEvent) -> UsageEvent:
 
 
 class DenialExplainer:
-    """Explains the denials of one term."""
+    """Adds causes to the denials of one master term."""
 
     def __init__(self, table: SeatTable) -> None:
         self._table = table
-        self._known = "", 0, ""
+        self._cache_key = ("", 0)
+        self._cached_holders = ""
 
     def add_cause(self, decision: RequestDecision, op: int) -> RequestDecision:
-        """Return `add_denial_cause`, and the holders if seats are short. ``op`` counts writes."""
+        """Explain a denied checkout for the audit log, listing the holders if no seat was free.
+
+        ``op`` is the seat table's write counter. The list is cached until it changes, because a
+        retrying client can be denied many times between two writes.
+        """
         body = decision.response.body
         if not str(body.get("type")).endswith(_NO_FREE_SEAT_ERRORS):
             return add_denial_cause(decision)
         feature = str(body.get("feature"))
-        # A client in a loop is denied many times between two changes.
-        if self._known[:2] != (feature, op):
-            self._known = feature, op, self._describe_holders(feature)
-        return add_denial_cause(decision, self._known[2])
+        if self._cache_key != (feature, op):
+            self._cached_holders = self._describe_holders(feature)
+            self._cache_key = (feature, op)
+        return add_denial_cause(decision, self._cached_holders)
 
     def _describe_holders(self, feature: str) -> str:
-        table, grants = self._table, dict[str, SeatGrant]()
+        """Return a "Held by ..." sentence to append to a denial, truncated for large pools."""
+        table = self._table
+        grants: dict[str, SeatGrant] = {}  # By ID, since a checkout can hold several seats.
         for index in islice(table.held_indexes(feature), MAX_SCANNED_SEATS):
-            if (seat := table.get_seat(feature, index)) and seat.grant:
+            seat = table.get_seat(feature, index)
+            if seat and seat.grant:
                 grants[seat.grant.id] = seat.grant
                 if len(grants) == MAX_LISTED_HOLDERS:
                     break
         if not grants:
             return ""
-        more = table.seats_in_use(feature) - sum(grant.count for grant in grants.values())
-        rest = f", and {more} more seat{'s' * (more != 1)} by others" if more > 0 else ""
-        return f" Held by {', '.join(map(_describe_grant, grants.values()))}{rest}."
+        text = f" Held by {', '.join(map(_describe_grant, grants.values()))}"
+        unlisted = table.seats_in_use(feature) - sum(grant.count for grant in grants.values())
+        if unlisted > 0:
+            text += f", and {unlisted} more seat{'s' * (unlisted != 1)} by others"
+        return f"{text}."
 
 
 def _describe_grant(grant: SeatGrant) -> str:
     notes = [f"{grant.count} seats"] if grant.count > 1 else []
-    notes += ["borrowed"] if grant.borrowed_until else ["lingering"] if is_lingering(grant) else []
+    if grant.borrowed_until:
+        notes.append("borrowed")
+    elif is_lingering(grant):
+        notes.append("lingering")
     return format_user_host(grant.holder) + (f" ({', '.join(notes)})" if notes else "")

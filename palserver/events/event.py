@@ -67,23 +67,28 @@ class EventQuery:
 
 
 def build_audit_event(usage: UsageEvent, at_us: int) -> AuditEvent:
-    """Return what is kept of something that happened to a checkout."""
-    checkout, holder, details = usage.checkout, usage.holder, usage.details
+    """Convert a checkout, check-in, denial or queue event to an audit log row."""
+    checkout = usage.checkout
+    details = usage.details
     kind = "idle" if usage.reason == "IDLE" else _EVENT_KINDS.get(usage.kind) or usage.kind.lower()
-    detail = str(details.get("cause") or _REASON_MESSAGES.get(usage.reason, usage.reason))
+    text = str(details.get("cause") or _REASON_MESSAGES.get(usage.reason, usage.reason))
     if isinstance(checkout, SeatGrant) and checkout.borrowed_until:
-        until = format_utc(checkout.borrowed_until)[:16].replace("T", " ")
-        kind = "loan" if usage.kind == "OUT" else kind
-        ending = "The loan has ended." if usage.reason == "EXPIRED" else detail
-        detail = f"Borrowed until {until} UTC. {ending}".strip()
+        if usage.kind == "OUT":
+            kind = "loan"  # A checkout for offline use.
+        if usage.reason == "EXPIRED":
+            text = "The borrowing period has expired."
+        until = format_utc(checkout.borrowed_until)[:16].replace("T", " ")  # YYYY-MM-DD HH:MM
+        text = f"Borrowed until {until} UTC. {text}".strip()
     if position := details.get("position"):
-        detail = f"Place {position} in the queue."
+        text = f"Position {position} in the queue."
+    # Frequent denials are aggregated into one event, per client or else per IP address.
     if repeats := details.get("repeats"):
-        detail += f" Repeated {repeats} time{'s' * (repeats != 1)}; this was the last."
-    if others := details.get("others"):
-        detail += f" This is the last of {others} denials of any name at this address."
-    user, host = str(holder.get("user", "")), str(holder.get("host", ""))
-    return AuditEvent(at_us, kind, usage.feature, user, host, usage.address, checkout.count, detail)
+        text += f" Repeated {repeats} time{'s' * (repeats != 1)}; this was the last occurrence."
+    if address_denials := details.get("others"):
+        text += f" This is the last of {address_denials} denials for clients at this address."
+    user = str(usage.holder.get("user", ""))
+    host = str(usage.holder.get("host", ""))
+    return AuditEvent(at_us, kind, usage.feature, user, host, usage.address, checkout.count, text)
 
 
 def merge_events(events: Iterable[Mapping[str, Any]], limit: int) -> list[Mapping[str, Any]]:
@@ -105,23 +110,32 @@ def format_user_host(holder: Mapping[str, object]) -> str:
 
 
 def parse_time(text: str, now_s: float, *, is_end: bool = False) -> int:
-    """Return microseconds since 1970 for one of `TIME_FORMATS`. Raises ValueError.
+    """Parse a date, time or age such as ``2h`` into Unix microseconds. Raises ValueError.
 
-    A time without a zone is this machine's. With ``is_end``, a day or minute counts whole.
+    Times are local by default. With ``is_end``, return the end of the given day, minute or second,
+    so that a range includes all of it.
     """
     text = text.strip()
     if age := re.fullmatch(_AGE_PATTERN, text.lower()):
-        return round((now_s - int(age[1]) * _SECONDS_PER_UNIT[age[2][0]]) * 1e6)
-    written = _normalize_to_iso(text, date.fromisoformat(format_local_time(now_s)[:10]))
+        amount, unit = age.groups()
+        return round((now_s - int(amount) * _SECONDS_PER_UNIT[unit[0]]) * 1e6)
+    today = date.fromisoformat(format_local_time(now_s)[:10])
+    iso_text = _normalize_to_iso(text, today)
     try:
-        moment = datetime.fromisoformat(written)
+        moment = datetime.fromisoformat(iso_text)
         if is_end and not moment.microsecond:
-            clock = re.split(r"[Z+-]", written[10:])[0]
-            unit = "days" if not clock else "minutes" if clock.count(":") < 2 else "seconds"
-            moment += timedelta(**{unit: 1})
+            moment += _get_precision(iso_text)
         return round(moment.timestamp() * 1e6)
     except (ValueError, OverflowError, OSError):
-        raise ValueError(f"write a time as {TIME_FORMATS}, got {text[:40]!r}") from None
+        raise ValueError(f"enter a time like {TIME_FORMATS} (got {text[:40]!r})") from None
+
+
+def _get_precision(iso_text: str) -> timedelta:
+    """Return the smallest unit that an ISO 8601 timestamp specifies: a day, minute or second."""
+    time_of_day = re.split(r"[Z+-]", iso_text[10:])[0]
+    if not time_of_day:
+        return timedelta(days=1)
+    return timedelta(minutes=1) if time_of_day.count(":") < 2 else timedelta(seconds=1)
 
 
 def _normalize_to_iso(text: str, today: date) -> str:

@@ -76,7 +76,7 @@ class EventDatabase:
     def add(self, events: Sequence[AuditEvent]) -> None:
         """Insert events, pruning old ones at the size limit. Raises OSError or sqlite3.Error."""
         disk = shutil.disk_usage(self.path.parent)
-        if disk.free < min(RESERVE_BYTES, disk.total // 10):
+        if disk.free < min(RESERVE_BYTES, disk.total // 10):  # Leave room for more critical data.
             raise OSError(errno.ENOSPC, "The disk is nearly full")
         if not self.path.exists():  # Recreate the file if it was moved or deleted.
             self.close()
@@ -126,13 +126,17 @@ def _used_bytes(db: sqlite3.Connection) -> int:
 
 
 def _prune_old_events(db: sqlite3.Connection) -> None:
-    """Drop the oldest tenth of the sort of events that takes the most space."""
-    while _used_bytes(db) > 0.95 * MAX_DATABASE_BYTES and (
-        largest := db.execute(_SELECT_LARGEST_CATEGORY).fetchall()
-    ):
-        ((sort, count),) = largest
-        for left in range(count // 10 + 1, 0, -DELETE_BATCH_SIZE):
-            db.execute(_DELETE_OLDEST, (sort, min(left, DELETE_BATCH_SIZE)))
+    """Shrink the database to 95% of its limit by deleting old events.
+
+    Each pass deletes a tenth of the largest category, so frequent events cannot displace rare ones.
+    """
+    while _used_bytes(db) > 0.95 * MAX_DATABASE_BYTES:
+        rows = db.execute(_SELECT_LARGEST_CATEGORY).fetchall()
+        if not rows:
+            return
+        category, count = rows[0]
+        for remaining in range(count // 10 + 1, 0, -DELETE_BATCH_SIZE):
+            db.execute(_DELETE_OLDEST, (category, min(remaining, DELETE_BATCH_SIZE)))
 
 
 def read_events(state_dir: Path, query: EventQuery) -> list[dict[str, Any]]:
@@ -176,13 +180,9 @@ def _char_to_glob(char: str) -> str:
     """
     if char in _SPACE_CHARS:
         return f"[{_SPACE_CHARS}]"
-    if (
-        char == "\0" or "\ud800" <= char <= "\udfff"
-    ):  # NUL and surrogates are not valid in a pattern.
+    if char == "\0" or "\ud800" <= char <= "\udfff":  # SQLite cannot match NUL or surrogates.
         return "\ufffd"
-    cases = "".join(
-        {variant for variant in (char, char.lower(), char.upper()) if len(variant) == 1}
-    )
+    cases = "".join({form for form in (char, char.lower(), char.upper()) if len(form) == 1})
     return f"[{cases}]" if len(cases) > 1 or char in "*?[" else char
 
 

@@ -25,7 +25,7 @@ RETRY_INTERVAL_S = 2.0
 UNWRITTEN_LIMIT = 20_000
 """Maximum events to buffer while the disk is full or slow. The rest are counted and dropped."""
 
-EVENT_WRITE_ALERT = Alert(kind="history", text="The events cannot be written; see the log.")
+EVENT_WRITE_ALERT = Alert(kind="history", text="Audit events cannot be written; see the log.")
 
 log = logging.getLogger("palserver")
 
@@ -74,15 +74,17 @@ class EventLog:
             self.record([AuditEvent(0, "gap", detail=detail)])
 
     async def read(self, query: EventQuery, server: str) -> dict[str, Any]:
-        """Return the ``events`` that match, and what is ``missing`` from them, in sentences."""
+        """Return matching events tagged with the server's name, and warnings if any are missing."""
         await self.flush()
-        missing = [f"The latest events of {server} are missing: they cannot be written."]
-        missing *= self.is_failing or self.error_suppressor.has_failed_recently
+        warnings = []
+        if self.is_failing or self.error_suppressor.has_failed_recently:
+            warnings = [f"Recent events from {server} are missing because they cannot be written."]
         try:
-            found = await asyncio.to_thread(read_events, self._state_dir, query)
+            events = await asyncio.to_thread(read_events, self._state_dir, query)
         except PalError as error:
-            found, missing = [], [f"The events of {server} are missing. {error.message}"]
-        return {"events": [event | {"server": server} for event in found], "missing": missing}
+            events = []
+            warnings = [f"Events from {server} are missing. {error.message}"]
+        return {"events": [event | {"server": server} for event in events], "missing": warnings}
 
     def close(self) -> None:
         """Write the remaining events and close the database. Blocks."""

@@ -41,20 +41,21 @@ def split_windows_command(command: str) -> list[str]:
     return [re.sub(r'(\\*)"', unquote, arg) for arg in args]
 
 
-def find_etcd(named: Path | None, search: str | None = None) -> Path:
-    """Return the program etcd: that of the flag, beside this one, or on the PATH or ``search``.
+def find_etcd(explicit_path: Path | None, search_path: str | None = None) -> Path:
+    """Locate the etcd executable, or raise ConfigError.
 
-    Raises:
-        ConfigError: There is none.
+    Without ``explicit_path``, look next to this executable and then in ``search_path`` or PATH.
     """
-    folder = Path(sys.executable).parent
-    names = [named] if named else [folder / "etcd", folder / "etcd.exe", "etcd"]
-    for match in filter(None, (shutil.which(str(name), path=search) for name in names)):
-        return Path(match).absolute()
-    if named:
-        raise ConfigError(f"--etcd-program: {named} is not a program.", advice="Correct the path.")
+    bin_dir = Path(sys.executable).parent
+    defaults: list[Path | str] = [bin_dir / "etcd", bin_dir / "etcd.exe", "etcd"]
+    for candidate in [explicit_path] if explicit_path else defaults:
+        if executable := shutil.which(str(candidate), path=search_path):
+            return Path(executable).absolute()
+    if explicit_path:
+        message = f"--etcd-program: {explicit_path} is not an executable."
+        raise ConfigError(message, advice="Correct the path.")
     raise ConfigError(
-        f"Three servers need the program etcd, which is neither in {folder} nor on the PATH.",
-        advice="Copy it there from a release of etcd 3.5 or later, and make it executable. Or name"
-        " it with --etcd-program FILE, or an etcd of your own with --etcd URL,URL,URL.",
+        f"A triad requires etcd, which was not found in {bin_dir} or on the PATH.",
+        advice="Copy etcd 3.5 or later there and make it executable. Alternatively, set its path"
+        " with --etcd-program FILE, or use an external cluster with --etcd URL,URL,URL.",
     )

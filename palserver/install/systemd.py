@@ -134,7 +134,8 @@ def install(name: str, text: str, prepare: Callable[[], None] = lambda: None) ->
     # Fail before writing anything if systemd is missing or we are not allowed to control it.
     _systemctl("daemon-reload")
     try:
-        if old_unit := path.read_bytes() if path.exists() else None:
+        old_unit = path.read_bytes() if path.exists() else None
+        if old_unit:
             _require_palserver_unit(path)
         prepare()
         path.write_text(text, "utf-8")
@@ -159,7 +160,7 @@ def _restore_unit(path: Path, old_unit: bytes) -> str:
         _systemctl("daemon-reload")
         _systemctl("restart", path.name)
     except (OSError, PalError):
-        return f"The new service failed to start, and so did the previous {path}."
+        return f"The new service failed to start, and rolling back {path} also failed."
     return f"The new service failed to start. The previous {path} was restored and is running."
 
 

@@ -15,7 +15,7 @@ function replaceContent(element, fresh) {
   const href = element.contains(document.activeElement) && document.activeElement.href;
   const offsets = [...element.querySelectorAll(".scroll")].map((box) => box.scrollLeft);
   element.replaceChildren(...fresh.childNodes);
-  element.querySelectorAll(".scroll").forEach((box, index) => (box.scrollLeft = offsets[index] ?? 0));
+  element.querySelectorAll(".scroll").forEach((box, i) => (box.scrollLeft = offsets[i] ?? 0));
   [...element.querySelectorAll("a")].find((a) => a.href === href)?.focus({ preventScroll: true });
 }
 

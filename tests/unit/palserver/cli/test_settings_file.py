@@ -55,26 +55,26 @@ def test_a_flag_outranks_the_file_and_that_is_said(ini):
     write(ini, "ttl = 90", "alias = a", "with-etcd = yes", "node = primary")
     read = settings_of("--config", ini, "--ttl", 60, "--alias=b", "--etcd", "http://lic1:2379")
     assert (read.ttl, read.alias, read.with_etcd, read.node) == (60, ("b",), False, "primary")
-    assert [each.split()[0] for each in read.remarks] == ["ttl", "alias", "with-etcd"]
+    assert [each.split()[0] for each in read.override_warnings] == ["ttl", "alias", "with-etcd"]
 
 
 @pytest.mark.parametrize(
     "lines, said",
     [
-        (["tls-crt = a.pem"], "line 3: there is no setting tls-crt.*Is tls-cert meant"),
+        (["tls-crt = a.pem"], "line 3: there is no setting tls-crt.*mean tls-cert"),
         (["config = other.ini"], "line 3: there is no setting config"),
         (["", "ttl = soon"], "line 4: ttl cannot be 'soon'"),
-        (["warn-days = -1"], "line 3: warn-days must be a whole number"),
+        (["warn-days = -1"], "line 3: warn-days must be an integer"),
         (["node = first"], "line 3: node must be primary or"),
         (["with-etcd = maybe"], "line 3: with-etcd must be yes or no"),
         (["access-keys ="], "line 3: access-keys has no value"),
         (["options = a\x1bb"], "line 3: options has an invisible"),
-        (["ttl = 1", "ttl = 2"], "line 4: ttl takes one value, and line 3"),
-        (["with-etcd = yes", "etcd = http://a:1"], "line 4: with-etcd and etcd exclude"),
+        (["ttl = 1", "ttl = 2"], "line 4: ttl is already set.*line 3"),
+        (["with-etcd = yes", "etcd = http://a:1"], "line 4: with-etcd and etcd are mutually"),
         (["[palsever]", "tls-cert = a.pem"], r"line 4: tls-cert is not in the section"),
-        ([f"access-keys = {ACCESS_KEY}"], "line 3: access-keys must name a file"),
+        ([f"access-keys = {ACCESS_KEY}"], "line 3: access-keys must be an existing file"),
         ([f"access-key = {ACCESS_KEY}"], "line 3: there is no setting access-key"),
-        ([ACCESS_KEY], "line 3: this is neither"),
+        ([ACCESS_KEY], "line 3: expected KEY = VALUE"),
     ],
 )
 def test_a_mistake_is_an_error_with_its_line(ini, lines, said):
@@ -83,7 +83,9 @@ def test_a_mistake_is_an_error_with_its_line(ini, lines, said):
     assert ACCESS_KEY not in str(caught.value)
 
 
-@pytest.mark.parametrize("text, said", [("", "no section"), ("[palserver]", "names no license")])
+@pytest.mark.parametrize(
+    "text, said", [("", "no section"), ("[palserver]", "not specify a license")]
+)
 def test_a_file_without_a_license_is_refused(ini, text, said):
     ini.write_text(text)
     with pytest.raises(ConfigError, match=said):
@@ -117,7 +119,7 @@ def test_a_reread_applies_what_it_can_and_names_the_rest(site, ini):
     assert list(result["after_restart"]) == ["ttl", "max-connections"]
     assert any("The setting options" in each for each in result["changes"])
     assert (site.take("b"), site.body["ttl_s"]) == (201, 120)
-    assert "wait for a restart: ttl, max-connections." in look(site, DAY_S)
+    assert "a restart: ttl, max-connections." in look(site, DAY_S)
     write(ini, "options = rules.txt")
     assert look(site, GRACE_S) == ""
 
@@ -125,9 +127,9 @@ def test_a_reread_applies_what_it_can_and_names_the_rest(site, ini):
 @pytest.mark.parametrize("line", ["tll = 9", "tls-cert = missing.pem", "with-etcd = yes"])
 def test_settings_that_would_not_start_are_refused_and_warned_of(site, ini, line):
     write(ini, "warn-days = 60", line)
-    assert "would not start the same server" in look(site)
+    assert "could disrupt service" in look(site)
     assert str(ini.parent) not in look(site)
-    with pytest.raises(ConfigError, match="old files stay"):
+    with pytest.raises(ConfigError, match="reread was rejected"):
         site.run(site.admin.reread(force=True))
     assert (site.warnings("license"), site.take("a")) == ([], 201)
 
@@ -141,7 +143,7 @@ def test_a_change_without_a_reread_is_warned_of_after_a_moment(site, ini, change
         "setting": lambda: write(ini, "alias = lic"),
     }[change]()
     assert look(site) == ""
-    assert "would be after a restart" in look(site, GRACE_S)
+    assert "at the next restart" in look(site, GRACE_S)
     site.run(site.admin.reread())
     assert look(site, GRACE_S) == ""
 
@@ -153,7 +155,7 @@ def test_a_reread_says_that_the_restart_with_tls_would_lock_clients_out(site, in
     for allows, is_warned in ("no", True), ("yes", False):
         write(ini, "tls-cert = tls.pem", f"allow-plain = {allows}")
         said = " ".join(site.run(site.admin.reread(preview=preview))["warnings"])
-        assert ("clients without TLS cannot connect" in said) == is_warned
+        assert ("clients without TLS" in said) == is_warned
 
 
 def test_warn_days_sets_the_notice(site, ini):

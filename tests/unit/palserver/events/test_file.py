@@ -80,5 +80,5 @@ def test_times(text, is_end, meant):
     "text", ["", "25:00", "2026-13-01", "9999-12-31", "1e9d", "31.01.2026", "2 months", "5ms"]
 )
 def test_what_is_no_time(text):
-    with pytest.raises(ValueError, match="write a time as"):
+    with pytest.raises(ValueError, match="enter a time"):
         parse_time(text, 1.8e9, is_end=True)

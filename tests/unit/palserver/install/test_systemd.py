@@ -10,5 +10,5 @@ from palserver.install import systemd
 
 def test_a_line_break_in_a_flag_is_refused_with_its_cause():
     """It would begin another setting of the unit."""
-    with pytest.raises(ConfigError, match=r"(?s)'a\\nUser=root' has a line break.*Rename"):
+    with pytest.raises(ConfigError, match=r"(?s)'a\\nUser=root' contains a line break.*Rename"):
         systemd.render_unit(["--license", "a\nUser=root"], Path("state"), "palserver")
