@@ -23,8 +23,8 @@ def _no_name_lookups(monkeypatch):
 @pytest.mark.parametrize("address", ["lci1", "127.0.0.1:70000"])
 def test_an_address_on_which_the_next_start_cannot_listen_is_refused(site, ini, address):  # noqa: F811
     write(ini, f"listen = {address}")
-    assert "would not start the same server. Cannot listen on" in look(site)
-    with pytest.raises(ConfigError, match="Correct the setting listen"):
+    assert "could disrupt service. Cannot listen on" in look(site)
+    with pytest.raises(ConfigError, match="Correct the listen setting"):
         site.run(site.admin.reread())
     write(ini, "listen = 127.0.0.2")
     assert list(site.run(site.admin.reread())["after_restart"]) == ["listen"]
@@ -34,7 +34,7 @@ def test_a_server_line_with_a_host_of_another_machine_is_accepted_and_warned_of(
     good = site.license.read_text()
     site.license.write_text(good.replace("127.0.0.1", "lci1"))
     site.run(site.admin.reread())
-    assert look(site).startswith("The next start would fail. Cannot listen on lci1")
+    assert "fail to restart. Cannot listen on lci1" in look(site)
     site.license.write_text(good)
     site.run(site.admin.reread())
     assert look(site) == ""
@@ -46,9 +46,9 @@ def test_the_end_of_access_keys_is_said_to_open_the_server(site, ini):  # noqa: 
 
     ini.with_name("keys.txt").write_text("0123456789abcdef0123456789abcdef\n")
     write(ini, "access-keys = keys.txt")
-    assert "everybody" not in changes()
+    assert "Anyone" not in changes()
     write(ini)
-    assert "everybody who reaches the server gets seats" in changes(preview=True)
+    assert "Anyone who can reach the server" in changes(preview=True)
 
 
 def write_certificate(path, **terms):
@@ -81,10 +81,10 @@ def test_beside_a_member_of_a_triad_check_refuses_a_single_license_as_its_start_
     assert plan_reread(running, load_files).after_restart.role is running.role
     site.license.write_text(single)
     for predict_or_start in lambda: plan_reread(running, load_files), lambda: load_files(settings):
-        with pytest.raises(ConfigError, match="is a license for one server") as refusal:
+        with pytest.raises(ConfigError, match="single-server license") as refusal:
             predict_or_start()
-        assert "put the license for three back" in refusal.value.advice
-        assert "leave out node in palserver.ini" in refusal.value.advice
+        assert "restore the three-server license" in refusal.value.advice
+        assert "remove node in palserver.ini" in refusal.value.advice
 
 
 def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart(site, ini):  # noqa: F811
@@ -95,7 +95,7 @@ def test_the_certificate_may_be_deleted_while_the_end_of_tls_waits_for_a_restart
     before = site.start().node.files
     write(ini)
     pem.unlink()
-    assert look(site).startswith("These settings wait for a restart: tls-cert, allow-plain.")
+    assert "a restart: tls-cert, allow-plain." in look(site)
     for command in site.admin.check([], load_server_files), site.admin.reread():
         result = site.run(command)
         assert (result["changes"], [*result["after_restart"]]) == ([], ["tls-cert", "allow-plain"])

@@ -75,9 +75,10 @@ def test_the_certificate_of_another_server_is_warned_of_and_gives_way_to_the_rig
     certify(ini, "lic2.example")
     start(site, "state-dir = state", "tls-cert = tls.pem").wait(100)
     [warning] = site.warnings("certificate")
-    assert f"is for lic2.example, not for {HOST}" in warning
+    assert f"does not cover {HOST}" in warning
+    assert "covers lic2.example" in warning
     certify(ini, "lic3.example")
-    with pytest.raises(ConfigError, match="not for lic2"):
+    with pytest.raises(ConfigError, match="previous one covered lic2"):
         site.run(site.admin.reread())
     certify(ini, HOST)
     assert site.run(site.admin.check([], load_server_files))["problems"] == []
@@ -90,7 +91,7 @@ def test_a_certificate_for_an_alias_does_not_give_way_to_one_without_that_name(s
     start(site, "state-dir = state", "tls-cert = tls.pem", "alias = Lic.Corp.Example.")
     assert site.warnings("certificate") == []
     certify(ini, HOST)
-    with pytest.raises(ConfigError, match="No connection would succeed"):
+    with pytest.raises(ConfigError, match="All connections would fail"):
         site.run(site.admin.reread())
 
 
@@ -119,11 +120,11 @@ def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
 )
 def test_a_state_folder_that_cannot_be_made_is_named(site, ini, check, folder):
     code, warnings = check(f"state-dir = {folder}")
-    assert (code, "The next start would fail" in warnings[0]) == (0, True)
+    assert (code, "would fail to start" in warnings[0]) == (0, True)
     start(site, "state-dir = state")
     write(ini, f"state-dir = {folder}")
     for command in "check", "reread":
-        assert f"{get_current_account()} cannot make or write" in said_by(site, command)
+        assert f"{get_current_account()} cannot create or write" in said_by(site, command)
 
 
 def test_check_leaves_no_trace_of_a_state_folder_that_can_be_made(ini, check):
@@ -140,7 +141,7 @@ def test_check_leaves_no_trace_of_a_state_folder_that_can_be_made(ini, check):
         ("$HOME/seats", "not expanded"),
         ("data/${USER}", "not expanded"),
         (r"%ProgramData%\seats", "not expanded"),
-        ("seatsaccess-keys = keys.txt", "share a line"),
+        ("seatsaccess-keys = keys.txt", "its own line"),
     ],
 )
 def test_a_state_folder_with_an_odd_name_is_warned_of_and_kept(site, ini, check, value, words):
@@ -180,8 +181,8 @@ def test_each_alias_that_is_no_host_name_is_warned_of(check, monkeypatch, value,
     [
         ("port = 27001", "listen = HOST:PORT"),
         ("tcp-port = 27001", "listen = HOST:PORT"),
-        ("host = lic1", "on the SERVER line"),
-        ("etcd-prot = 2479", "Is etcd-port meant?"),
+        ("host = lic1", "SERVER line"),
+        ("etcd-prot = 2479", "mean etcd-port?"),
         ("listen = 27001", "listen in palserver.ini must be HOST or HOST:PORT"),
         ("listen = :27001", "0.0.0.0:27001"),
         ("listen = 27001@lic1", "0.0.0.0:27001"),
@@ -197,7 +198,7 @@ def test_a_port_in_the_wrong_place_or_form_gets_the_right_one(check, line, words
 def test_a_taken_port_of_the_setting_is_not_blamed_on_the_server_line(ini):
     with socket.create_server((HOST, 0)) as taken:
         write(ini, "state-dir = state", f"listen = {HOST}:{taken.getsockname()[1]}")
-        with pytest.raises(ConfigError, match="another one into listen in"):
+        with pytest.raises(ConfigError, match="change the port in listen in"):
             LicenseServer(settings_of("--config", ini)).run()
 
 
@@ -236,9 +237,11 @@ def test_an_order_that_the_account_cannot_read_is_named_with_that_account():
             path.chmod(0o644)
         with as_nobody():
             account = get_current_account()
-            with pytest.raises(ConfigError, match=rf"order.lic: .* The account is {account}\.\n"):
+            with pytest.raises(
+                ConfigError, match=rf"order.lic: .* The current account is {account}\.\n"
+            ):
                 site.run(site.admin.reread())
-        assert f"The account is {account}." in site.warnings("files")[0]
+        assert f"The current account is {account}." in site.warnings("files")[0]
 
 
 @pytest.mark.parametrize("number, limit", [(2, "4 MiB"), (6, "16 MiB")])

@@ -37,15 +37,15 @@ def reread(site, **flags):
 )
 def test_options_that_shut_everybody_out_need_force(site, text):
     site.start().options.write_text(text)
-    with pytest.raises(ConfigError, match=r"(?si)Nobody would get a seat.*line \d.*--force"):
+    with pytest.raises(ConfigError, match=r"(?si)All checkouts would be denied.*line \d.*--force"):
         reread(site)
     assert site.take("a") == 201
     site.give("a")
     reread(site, force=True)
     assert site.take("b") != 201
-    assert "admits nobody" in site.warnings("options")[0]
+    assert "denies access to all" in site.warnings("options")[0]
     site.stop()
-    assert "admits nobody" in site.start().warnings("options")[0]
+    assert "denies access to all" in site.start().warnings("options")[0]
     site.options.write_text("# none")
     reread(site)
     assert site.warnings("options") == []
@@ -76,7 +76,7 @@ def test_one_closed_feature_of_several_is_only_a_change(site):
     with site.license.open("a") as file:
         file.write(f"FEATURE G {site.vendor} 1.0 permanent 1 SIGN=0000000000AA\n")
     site.start().options.write_text("EXCLUDE G USER *")
-    assert "Options: nobody gets G." in reread(site)["changes"]
+    assert "Options: all users are denied G." in reread(site)["changes"]
     assert site.warnings("options") == []
 
 
@@ -99,7 +99,7 @@ class Certificates:
 def test_a_certificate_without_its_intermediate_is_refused(site):
     made = Certificates(site)
     made.install(renewed := made.issuer.issue_cert("lic1.example", "10.0.0.1"), chain=1)
-    with pytest.raises(ConfigError, match="lacks the certificate of its issuer"):
+    with pytest.raises(ConfigError, match="missing its intermediate"):
         reread(site)
     made.install(renewed)
     assert len(reread(site)["changes"]) == 1
@@ -111,7 +111,7 @@ def test_a_certificate_for_clients_only_is_refused(site, monkeypatch):
     monkeypatch.setattr(purposes, "SERVER_AUTH", purposes.EMAIL_PROTECTION)
     made.install(made.issuer.issue_cert("lic1.example"))
     monkeypatch.undo()
-    with pytest.raises(ConfigError, match="is not for servers"):
+    with pytest.raises(ConfigError, match="not valid for servers"):
         reread(site)
 
 
@@ -119,5 +119,5 @@ def test_what_only_clients_can_judge_is_named(site):
     """They may trust the new authority already, and may not use the name."""
     Certificates(site).install(trustme.CA().issue_cert("lic1.example"))
     changes = " ".join(reread(site)["changes"])
-    assert "has another issuer" in changes
-    assert "no longer for 10.0.0.1" in changes
+    assert "different issuer" in changes
+    assert "no longer covers 10.0.0.1" in changes

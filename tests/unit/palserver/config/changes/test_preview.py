@@ -1,4 +1,4 @@
-"""A preview names each changed term, and tries the new files on the present holders."""
+"""A preview names each changed term, and tries the new files on the current holders."""
 
 from dataclasses import dataclass, replace
 
@@ -36,8 +36,8 @@ def warnings(site, **flags):
 @pytest.mark.parametrize(
     "terms, words",
     [
-        ("DUP_GROUP=U", "lacks BORROW=48."),
-        ("BORROW=48", "lacks DUP_GROUP=U."),
+        ("DUP_GROUP=U", "is missing BORROW=48."),
+        ("BORROW=48", "is missing DUP_GROUP=U."),
         ("BORROW=8 DUP_GROUP=UH", "has BORROW=8, not 48; has DUP_GROUP=UH, not U."),
         ("DUP_GROUP=U BORROW=48 NOTICE=new", "has NOTICE=new."),
     ],
@@ -62,7 +62,7 @@ def test_the_same_terms_in_another_order_and_place_are_no_change(site):
 
 def test_a_renewal_that_waits_beside_the_license_is_compared_with_it(site):
     site.start().write_license(f"{LINE} BORROW=48 DUP_GROUP=U", "1.0 1-jan-2032 4 START=1-jan-2031")
-    assert "lacks BORROW=48; lacks DUP_GROUP=U" in changes(site)
+    assert "is missing BORROW=48; is missing DUP_GROUP=U" in changes(site)
 
 
 def test_a_renewal_beside_an_add_on_is_compared_with_the_order_that_it_renews(site):
@@ -71,7 +71,7 @@ def test_a_renewal_beside_an_add_on_is_compared_with_the_order_that_it_renews(si
     site.license.write_text(text)
     renewal = f"FEATURE F {site.vendor} 2.0 31-dec-2031 4 SIGN=00000000000B\n"
     site.start().license.write_text(text + renewal)
-    assert "F: the added line lacks BORROW=48; lacks DUP_GROUP=U" in changes(site)
+    assert "F: the added line is missing BORROW=48; is missing DUP_GROUP=U" in changes(site)
 
 
 def test_the_terms_of_server_and_package_lines_are_named(site):
@@ -83,8 +83,8 @@ def test_the_terms_of_server_and_package_lines_are_named(site):
         + f'PACKAGE S {site.vendor} 1.0 COMPONENTS="B:2"\n'
     )
     assert changes(site).splitlines() == [
-        "SERVER 1: the new line has HEARTBEAT_INTERVAL=5; lacks PRIMARY_IS_MASTER.",
-        'PACKAGE S: the new line has COMPONENTS=B:2, not "A B:1"; lacks OPTIONS=SUITE.',
+        "SERVER 1: the new line has HEARTBEAT_INTERVAL=5; is missing PRIMARY_IS_MASTER.",
+        'PACKAGE S: the new line has COMPONENTS=B:2, not "A B:1"; is missing OPTIONS=SUITE.',
     ]
 
 
@@ -127,11 +127,11 @@ def busy(site):
 @pytest.mark.parametrize(
     "rule, words",
     [
-        ("INCLUDE F USER ann", "3 present holders of F would be denied at the next checkout: bob@"),
-        ("EXCLUDE F USER ann", "2 present holders of F"),
-        ("MAX 3 F HOST pc", "1 present holder of F would be denied at the next checkout: dee@pc."),
+        ("INCLUDE F USER ann", "3 current holders of F would be denied at the next checkout: bob@"),
+        ("EXCLUDE F USER ann", "2 current holders of F"),
+        ("MAX 3 F HOST pc", "1 current holder of F would be denied at the next checkout: dee@pc."),
         ("RESERVE 2 F USER eve", ": cy@pc, dee@pc."),
-        ("EXCLUDE_BORROW F USER dee", "dee@pc would be told: Line 1 of the options file excludes"),
+        ("EXCLUDE_BORROW F USER dee", "dee@pc would see: Line 1 of the options file excludes"),
     ],
 )
 def test_new_rules_are_tried_on_the_holders(busy, rule, words):
@@ -152,7 +152,7 @@ def test_rules_that_deny_nobody_and_holders_who_were_denied_before_get_no_warnin
 
 def test_a_license_that_ends_the_sharing_of_seats_names_who_would_wait(busy):
     busy.write_license(f"{LINE} BORROW=48")
-    assert "1 present holder of F would be denied at the next checkout: ann@pc" in warnings(busy)
+    assert "1 current holder of F would be denied at the next checkout: ann@pc" in warnings(busy)
 
 
 @pytest.mark.parametrize("end", ["correction", "force", "return"])
@@ -161,7 +161,7 @@ def test_the_warning_about_holders_stands_without_their_names(busy, end):
     for _ in range(2):
         reread(busy)
         (standing,) = busy.warnings("options")
-        assert ("1 present holder of F" in standing, "bob" in standing) == (True, False)
+        assert ("1 current holder of F" in standing, "bob" in standing) == (True, False)
     assert "bob@pc" in warnings(busy, preview=True)
     if end == "correction":
         busy.options.write_text("EXCLUDE F USER eve")
@@ -198,7 +198,7 @@ def test_the_warning_about_holders_outlasts_a_time_without_the_seat_table(busy, 
     reread(busy)
     (standing,) = busy.warnings("options")
     with monkeypatch.context() as loading:
-        loading.setattr(busy.node, "held", tuple)
+        loading.setattr(busy.node, "held_checkouts", tuple)
         busy.run(busy.admin.refresh_warnings())
         reread(busy)
     busy.run(busy.admin.refresh_warnings())
@@ -229,10 +229,10 @@ def test_another_publishers_key_is_a_warning_until_a_forced_reread(site, by_rere
     sign(site, new_key())
     assert site.start().warnings("key") == []
     sign(site, new_key())
-    assert "not signed with the publisher's key" in warnings(site, preview=True)
+    assert "no longer signed with the same" in warnings(site, preview=True)
     if by_reread:
         for _ in range(2):
-            assert "not signed with the publisher's key" in warnings(site)
+            assert "no longer signed with the same" in warnings(site)
     site.stop()
     assert len(site.start().warnings("key")) == 1
     assert warnings(site, force=True) == ""
@@ -247,7 +247,7 @@ def test_check_warns_of_another_publishers_key_while_the_server_is_stopped(site,
     for key, is_other in (new_key(), True), (first, False):
         sign(site, key)
         assert main(check) == 0
-        assert ("not signed with the publisher's key" in capsys.readouterr().err) == is_other
+        assert ("no longer signed with the same" in capsys.readouterr().err) == is_other
 
 
 def test_the_old_key_ends_the_warning_and_a_first_signature_gets_none(site):
@@ -260,5 +260,5 @@ def test_the_old_key_ends_the_warning_and_a_first_signature_gets_none(site):
     assert warnings(site) == ""
     assert site.take("a") == 201
     sign(site, new_key())
-    with pytest.raises(ConfigError, match="same key"):
+    with pytest.raises(ConfigError, match="different key"):
         reread(site)

@@ -45,8 +45,8 @@ def reread(site, **flags):
     "old, new, words",
     [
         ("INCREMENT F", "INCREMENT G", "would lose F: the new files do not license it"),
-        (" 2.0 ", " 1.0 ", "would lose F: the new files have no valid line for version 2.0"),
-        ("permanent", "1-jan-2020", "Nobody would get F: the new license has ended"),
+        (" 2.0 ", " 1.0 ", "would lose F: the new files contain no valid license for version 2.0"),
+        ("permanent", "1-jan-2020", "F would become unavailable: the new license has expired"),
     ],
 )
 def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, words):
@@ -59,7 +59,7 @@ def test_what_a_reread_refuses_is_served_with_a_lasting_warning(site, old, new, 
         assert words in " ".join(site.warnings("files"))
         assert "ann" not in " ".join(site.warnings("files"))
         site.wait(2 * DAY_S)
-    assert "A reread would have refused this: ann@pc would lose F" in site.logged()
+    assert "rejected this change: ann@pc would lose F" in site.logged()
     assert "Changed since the last run: F: from 3 seats" in site.logged()
     assert words in " ".join(reread(site)["warnings"])
     assert words not in " ".join(reread(site, force=True)["warnings"])
@@ -109,7 +109,7 @@ def test_a_start_compares_with_the_last_reread(site):
     site.take("b", version="3.0")
     edit(site, " 3.0 ", " 2.0 ")
     restart(site)
-    assert "no valid line for version 3.0" in site.warnings("files")[0]
+    assert "no valid license for version 3.0" in site.warnings("files")[0]
 
 
 def test_new_rules_that_deny_a_holder_are_warned_of(site):
@@ -117,7 +117,7 @@ def test_new_rules_that_deny_a_holder_are_warned_of(site):
     site.options.write_text("EXCLUDE F USER ann\n")
     for _ in range(2):
         restart(site)
-        assert "1 present holder of F would be denied" in site.warnings("options")[0]
+        assert "1 current holder of F would be denied" in site.warnings("options")[0]
     reread(site, force=True)
     restart(site)
     assert site.warnings("options") == []
@@ -127,7 +127,7 @@ def test_fewer_seats_are_warned_of_until_enough_are_back(site):
     assert [site.start().take("a"), site.take("b"), site.take("c")] == [201] * 3
     site.write_license("2.0 permanent 2")
     restart(site)
-    assert "1 present holder of F would be denied" in site.warnings("options")[0]
+    assert "1 current holder of F would be denied" in site.warnings("options")[0]
     site.give("a")
     site.run(site.admin.refresh_warnings())
     assert site.warnings("options") == []
@@ -143,7 +143,7 @@ def test_check_says_it_while_the_server_is_stopped(site, capsys):
     assert cli.main(["check", *flags]) == 0
     said = capsys.readouterr()
     assert "Would change: F: from 3 seats (version 2.0" in said.out
-    assert "Programs would lose F" in said.err
+    assert "Applications would lose F" in said.err
 
 
 @pytest.mark.parametrize("damage", ["", "[]", {"pools": {"F": [["a", 1, None, None]]}}])
@@ -175,7 +175,7 @@ def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
     site.start()
     edit(site, "27000", "27001")
     assert "redirect --to 27001@127.0.0.1" in " ".join(reread(site)["warnings"])
-    assert "is a new name" not in " ".join(site.warnings("files"))
+    assert "is a new address" not in " ".join(site.warnings("files"))
     edit(site, "27001", "27000")
     restart(site)
     assert (site.warnings("files"), site.admin.previous_servers.memory.former) == ([], {})
@@ -213,7 +213,7 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     single = site.admin.file_monitor.served
     triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
     judged = site.run(site.admin._assess_reread(site.admin.file_monitor.plan, triad))
-    assert any("is a new name" in each for each in judged.warnings) is is_new
+    assert any("is a new address" in each for each in judged.warnings) is is_new
     site.stop()
     memory = ConfigHistory(site.settings.state_dir)
     start = memory.last._replace(until_s=site.wall_s())
@@ -263,7 +263,8 @@ def test_the_name_of_a_replaced_machine_is_new_again(site):
     old, new = (replace(served, servers=each) for each in ("1@b,1@c,1@d", "1@a,1@b,1@c"))
     use = ClientUsage(recent_triad=new.servers)
     assert (
-        "1@a is a new name" in assess_change(old, new, use, PreviousServerGroups(), 0.0).warnings[0]
+        "1@a is a new address"
+        in assess_change(old, new, use, PreviousServerGroups(), 0.0).warnings[0]
     )
 
 
@@ -286,16 +287,16 @@ def test_a_new_name_that_can_be_master_needs_a_redirect_first(site, before, afte
     judged = assess_change(old, new, ClientUsage(), PreviousServerGroups(), site.wall_s())
     assert (judged.problems, len(judged.warnings)) == ([], bool(role))
     for warning in judged.warnings:
-        assert f"is the {role}" in warning
+        assert f"for the {role}" in warning
         assert f"first: `palclient redirect --to {after}`." in warning
 
 
 @pytest.mark.parametrize(
     "before, after, has_plain_clients, words",
     [
-        ("plain", "tls", False, "Clients without TLS cannot connect"),
-        ("both", "tls", True, "Clients without TLS cannot connect"),
-        ("tls", "plain", False, "clients with TLS=yes cannot connect"),
+        ("plain", "tls", False, "Clients without TLS can no longer"),
+        ("both", "tls", True, "Clients without TLS can no longer"),
+        ("tls", "plain", False, "Clients with TLS=yes cannot connect"),
         ("both", "tls", False, ""),
         ("plain", "both", False, ""),
     ],

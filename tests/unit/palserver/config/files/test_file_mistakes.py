@@ -102,5 +102,5 @@ def test_check_warns_of_allow_plain_without_a_certificate(check):
 
 def test_check_warns_of_access_keys_without_tls_unless_a_proxy_provides_it(check, tmp_path):
     (keys := tmp_path / "keys").write_text(f"{KEY}\n")
-    assert "travel without TLS" in check("--access-keys", keys)[1]
+    assert "sent without TLS" in check("--access-keys", keys)[1]
     assert "without TLS" not in check("--access-keys", keys, "--trusted-proxy", "192.0.2.7")[1]

@@ -20,13 +20,17 @@ def count_warnings(site, words, **flags):
 def test_lost_line_ends(site):
     site.options.write_text("# Example Ltd TIMEOUTALL 3600 EXCLUDE F USER ann")
     (warning,) = site.start().warnings("options")
-    assert "lost line ends, so the options inside line 1 are not in force" in warning
-    assert site.logged().count("line ends") == 1
+    assert "options embedded in line 1 are ignored" in warning
+    assert site.logged().count("line breaks") == 1
     assert LOST_LINE_ENDS not in site.logged()
     assert count_warnings(site, LOST_LINE_ENDS, preview=True) == 0
-    assert count_warnings(site, "line ends", preview=True) == count_warnings(site, "line ends") == 1
+    assert (
+        count_warnings(site, "line breaks", preview=True)
+        == count_warnings(site, "line breaks")
+        == 1
+    )
     site.options.write_text("# Example Ltd\n# TIMEOUTALL 3600\n# EXCLUDE F USER ann")
-    assert count_warnings(site, "line ends") == 0
+    assert count_warnings(site, "line breaks") == 0
     assert site.warnings("options") == []
 
 

@@ -188,7 +188,7 @@ def test_a_line_with_a_restriction_is_no_rival(site):
 
 def test_a_license_that_is_not_served_does_not_blame_the_clock(site):
     (warning,) = site.buy("a", f"{PERMANENT_10} USER_BASED=5").start().warnings("license")
-    assert ("No seat is granted" in warning, "clock" in warning) == (True, False)
+    assert ("Cannot grant seats" in warning, "clock" in warning) == (True, False)
 
 
 def test_two_orders_at_the_limit_are_no_error(site):

@@ -83,7 +83,7 @@ def test_the_files_in_force_decide_and_not_those_on_disk(site):
         201,
         "seats-taken",
     )
-    assert "would not start the same server" in warnings(site)
+    assert "could disrupt service" in warnings(site)
 
 
 def test_a_jump_of_the_clock_goes_there_and_back(site):
@@ -112,7 +112,7 @@ def test_no_warning_comes_when_the_end_draws_near(site):
         (OLD, NEW.replace("1.0", "0.9"), PUBLISHER, "expires on 2030-03-01"),
         (OLD, NEW.replace("2-mar", "3-mar"), PUBLISHER, "expires on 2030-03-01"),
         (OLD, f"{NEW} USER_BASED", PUBLISHER, "expires on 2030-03-01"),
-        (OLD, NEW, new_key(), "From 2030-03-02, F is signed with another key"),
+        (OLD, NEW, new_key(), "2030-03-02, F will be signed with a different key"),
     ],
     ids=["fewer", "older", "gap", "not served", "key"],
 )

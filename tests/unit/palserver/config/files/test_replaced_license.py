@@ -42,7 +42,7 @@ def assert_must_go(name, act):
     with pytest.raises(ConfigError, match="for other servers") as refusal:
         act()
     assert f"{name}, line 1, column 1: error: This file is for other" in refusal.value.message
-    assert refusal.value.advice.startswith(f"Take {name} away")
+    assert refusal.value.advice.startswith(f"Remove {name},")
 
 
 @pytest.mark.parametrize("new", ["a.lic", "z.lic"])
@@ -53,7 +53,7 @@ def test_the_license_in_force_must_go(site, new):
     write(site, new, triad(), at_s=5)
     assert_must_go("m.lic", lambda: site.run(site.admin.reread()))
     site.stop()
-    assert "Take m.lic away" in site.start().warnings("files")[0]
+    assert "Remove m.lic," in site.start().warnings("files")[0]
 
 
 @pytest.mark.parametrize("old, new", [("a.lic", "z.lic"), ("z.lic", "a.lic")])
@@ -104,11 +104,11 @@ def test_the_advice_names_all_old_files_and_the_step_that_works(site, new, terms
     write(site, "n.lic", OWN, "permanent 3")
     site.start()
     write(site, "a.lic", new, terms, at_s=2000)
-    with pytest.raises(ConfigError, match=f"Take {gone} away") as refusal:
+    with pytest.raises(ConfigError, match=f"Remove {gone},") as refusal:
         site.run(site.admin.reread())
     assert ("restart the server" in refusal.value.advice) is (step == "restart")
     site.stop()
-    advice = site.start().warnings("files")[0].partition(f"Take {gone} away")[2]
+    advice = site.start().warnings("files")[0].partition(f"Remove {gone},")[2]
     assert [word for word in ("restart", "reread") if word in advice] == [step]
     if step == "reread":
         for name in gone.split(", "):

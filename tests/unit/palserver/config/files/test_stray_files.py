@@ -38,7 +38,7 @@ def test_a_restart_serves_the_files_that_were_in_force(site, text):
 
     assert site.start().warnings("files") == [warning]
     assert (site.renew("a"), site.take("b"), site.take("c")) == (["a"], 201, "seats-taken")
-    with pytest.raises(ConfigError, match=r"(?s)a\.lic, line 1.*old files stay"):
+    with pytest.raises(ConfigError, match=r"(?s)a\.lic, line 1.*remains active"):
         site.run(site.admin.reread(force=True))
     stray.write_text(ORDER.format(site.vendor))
     assert warnings(site) == []
@@ -78,6 +78,6 @@ def test_a_vanished_order_is_warned_of_until_a_reread(site):
     (order := site.license.with_name("a.lic")).write_text(ORDER.format(site.vendor))
     site.start()
     order.unlink()
-    assert "fewer seats of F" in warnings(site)[0]
+    assert "fewer seats for F" in warnings(site)[0]
     site.run(site.admin.reread())
     assert warnings(site) == []

@@ -24,11 +24,11 @@ def test_lines_may_move_but_not_multiply():
         one, two, three, four = (stack.enter_context(closing(LicenseLock())) for _ in range(4))
         hold(two, 2, [1, 2, 3])
         hold(three, 3, [1, 2, 3])
-        with pytest.raises(ConfigError, match="already serves"):
+        with pytest.raises(ConfigError, match="already serving"):
             hold(one, 2, [1, 2, 3])
         hold(three, 3, [2, 3, 4])
         hold(four, 4, [2, 3, 4])
-        with pytest.raises(ConfigError, match="already serves"):
+        with pytest.raises(ConfigError, match="already serving"):
             hold(one, 5, [5, 6, 7])
 
 
@@ -40,6 +40,6 @@ def test_another_publishers_key_makes_no_second_license():
     )
     with closing(LicenseLock()) as one, closing(LicenseLock()) as two:
         one.acquire(old, old.servers[0])
-        with pytest.raises(ConfigError, match="already serves"):
+        with pytest.raises(ConfigError, match="already serving"):
             two.acquire(new, new.servers[0])
         one.acquire(new, new.servers[0])

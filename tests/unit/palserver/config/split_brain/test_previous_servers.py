@@ -67,24 +67,24 @@ def meaning(*answers, own=SINGLE, memory=MEMORY):
 @pytest.mark.parametrize(
     "answers, expected",
     [
-        ([status(B, master=B)], "serving"),
-        ([status(B, master=C)], "serving"),
+        ([status(B, master=B)], "blocking"),
+        ([status(B, master=C)], "blocking"),
         ([status(B, master=OWN), SINGLE], "starting"),
-        ([status(B, [B], master=B)], "serving"),
-        ([status(B, [B, C, D], master=D)], "serving"),
-        ([status(B, master=B, cluster="set up anew")], "serving"),
-        ([status(B, master=B, features=None)], "serving"),
+        ([status(B, [B], master=B)], "blocking"),
+        ([status(B, [B, C, D], master=D)], "blocking"),
+        ([status(B, master=B, cluster="set up anew")], "blocking"),
+        ([status(B, master=B, features=None)], "blocking"),
         ([status(B, quorum=True)], "starting"),
         ([status(B), status(C)], "starting"),
         ([status(B, master=C), status(C, quorum=True)], "starting"),
         ([status(B)], "idle"),
-        ([status(B, master=B, gives_way_to=[OWN])], "serving"),
+        ([status(B, master=B, defers_to=[OWN])], "blocking"),
         ([status(B, [B])], "idle"),
         ([status(B, [B], master=B, cluster="another")], ""),
         ([status(B, master=B, features={"G"})], ""),
         ([status(B, master=B, features=set())], ""),
-        ([replace(SINGLE, address=B)], "returned"),
-        ([status(OWN, [OWN], master=OWN, incarnation=1)], "serving"),
+        ([replace(SINGLE, address=B)], "rejoined"),
+        ([status(OWN, [OWN], master=OWN, incarnation=1)], "blocking"),
     ],
 )
 def test_what_an_answer_means_for_a_single_server(answers, expected):
@@ -96,10 +96,10 @@ def test_what_an_answer_means_for_a_single_server(answers, expected):
     [
         ([OWN, B, D], status(C, master=C), "idle"),
         (["@127.0.0.1", "@b", "@d"], status(C, master=C), "idle"),
-        ([OWN, D, "27000@e"], status(C, master=C), "serving"),
+        ([OWN, D, "27000@e"], status(C, master=C), "blocking"),
         ([OWN, D, "27000@e"], status(C, master=OWN), "starting"),
-        (TRIAD, status(C, master=C), "returned"),
-        (TRIAD, status(C, [C], master=C), "serving"),
+        (TRIAD, status(C, master=C), "rejoined"),
+        (TRIAD, status(C, [C], master=C), "blocking"),
     ],
 )
 def test_what_it_means_for_a_member_of_a_triad(own, answer, expected):
@@ -107,10 +107,10 @@ def test_what_it_means_for_a_member_of_a_triad(own, answer, expected):
 
 
 def test_of_two_that_give_way_to_each_other_one_goes_first():
-    b, c = (status(e, [e], gives_way_to=[B, C]) for e in (B, C))
+    b, c = (status(e, [e], defers_to=[B, C]) for e in (B, C))
     assert (meaning(c, own=b), meaning(b, own=c)) == ("idle", "starting")
-    assert meaning(replace(b, gives_way_to=[]), own=c) == "idle"
-    assert meaning(replace(c, master=C), own=b) == "serving"
+    assert meaning(replace(b, defers_to=[]), own=c) == "idle"
+    assert meaning(replace(c, master=C), own=b) == "blocking"
     assert meaning(b, own=replace(c, triad=[C, D, "27000@e"])) == "idle"
 
 
@@ -219,7 +219,7 @@ def test_it_holds_back_until_they_stop_and_again_if_they_serve_in_its_first_minu
         site.node.common_response_fields()["cluster"],
         site.node.common_response_fields()["term"] > 7,
     ) == ("ours", True)
-    assert f"{C} has had the same seats" in site.warnings("triad")[0]
+    assert f"{C} previously served the same seats" in site.warnings("triad")[0]
     partners.answer(status(B, master=B, term=5000))
     assert site.take("b") == "no-quorum"
     partners.answer()
@@ -247,7 +247,7 @@ def test_it_goes_beyond_the_term_of_partners_that_come_back_and_wait(site, partn
     partners.answers = []
     assert site.start().take("a") == 201
     for term, expected in (2, 4), (50, 51), (51, 51):
-        partners.answer(status(B, quorum=True, term=term, gives_way_to=[OWN]))
+        partners.answer(status(B, quorum=True, term=term, defers_to=[OWN]))
         assert (site.renew("a"), site.node.common_response_fields()["term"]) == (["a"], expected)
 
 
@@ -440,7 +440,7 @@ def test_a_stopped_member_of_a_triad_would_wait_for_a_lone_server(
         )
     partners.answers = answers
     judged, _ = cli.check._assess_startup(files, site.settings)
-    assert judged.blocked_reason.startswith(f"{B} runs as a single server") is waits
+    assert judged.blocked_reason.startswith(f"{B} is running as a single server") is waits
 
 
 @pytest.mark.parametrize("triad, code", [(TRIAD, 2), ([B], 0)])
@@ -539,7 +539,7 @@ def test_a_waiting_server_does_not_suggest_force_for_its_new_name(tmp_path, monk
         site.license.write_text(site.license.read_text().replace("27000", "27001"))
         assert site.start().take("a") == "no-quorum"
         (warning,) = site.warnings("files")
-        assert ("is a new name" in warning, "--force" in warning) == (True, False)
+        assert ("is a new address" in warning, "--force" in warning) == (True, False)
         partners.answer()
         site.run(site.admin.refresh_warnings())
         assert "--force" in site.warnings("files")[0]
