@@ -1,15 +1,18 @@
-"""Diagnose faults of etcd and word them for the administrator; free space when etcd is full."""
+"""Monitor etcd, explain its failures to the administrator, and reclaim space when it is full."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import math
+import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from palserver import clock
 from palserver.triad.etcd import versions
+from palserver.triad.etcd.advice import RESTORE_HINT, connectivity_advice
 from palserver.triad.etcd.client import EtcdClient, EtcdError, Json, get_revision
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, MemberRequest
 
@@ -21,146 +24,139 @@ PROBE_INTERVAL_S = 2.0
 DEFRAGMENT_TIMEOUT_S = 120.0
 
 OUT_OF_SPACE_MESSAGE = (
-    "etcd is out of space (NOSPACE), so no seat is granted or returned. Run etcdctl compact,"
-    " defrag --cluster and alarm disarm, and switch on its automatic compaction."
+    "etcd is out of space (NOSPACE), so seats cannot be checked out or in. Run `etcdctl compact`,"
+    " `etcdctl defrag --cluster` and `etcdctl alarm disarm`, then enable automatic compaction."
 )
 
-REBUILD_MANAGED_ADVICE = (
-    "If two machines are gone for good or have lost their data, set up etcd anew: stop all three"
-    " servers, give each the license for the present machines, delete the folder etcd in each state"
-    " folder, and start them again, the surviving one first. The seats are kept."
-)
-REBUILD_EXTERNAL_ADVICE = (
-    'If two members are gone for good or have lost their data, set up etcd anew: see "Restore a'
-    ' triad" in the manual. The seats are kept.'
+# In etcd, the range from "\0" to "\0" selects every key.
+_ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
+# Errors from members that are down or still starting, as opposed to a wrong password, host name or
+# certificate.
+_AVAILABILITY_ERROR = re.compile(
+    f"{TIMEOUT_PREFIX}|timed out|deadline|leader|connect|lease not found", re.IGNORECASE
 )
 
 log = logging.getLogger("palserver")
 
 
 class EtcdHealthMonitor:
-    """What one server knows about the state of etcd.
+    """Tracks the health of etcd as seen from this server.
 
     Attributes:
-        is_full: Whether etcd has reached its quota of space, and refuses writes.
-        failure: Why the last poll of etcd failed; empty if it did not.
-        own_url: The URL of the etcd member on this machine; empty if there is none.
-        recipe: The advice to show for the case that two etcd members are lost for good. It depends
-            on whether palserver or the administrator runs etcd.
-        member_faults: A function that returns the known faults of the etcd process that this server
-            has started.
+        is_full: Whether etcd has reached its space quota and rejects writes.
+        last_error: Why the last poll of etcd failed, or "" if it succeeded.
+        local_url: The URL of the etcd member on this machine, or "" if there is none.
+        is_managed: Whether palserver runs the etcd members.
+        get_local_faults: Returns the known problems of the managed member on this machine.
     """
 
     def __init__(self, etcd: EtcdClient) -> None:
         self._etcd = etcd
-        self._statuses: dict[str, Json | EtcdError] = {}
-        self._versions: dict[str, str] = {}
+        self._status_by_url: dict[str, Json | EtcdError] = {}
+        self._version_by_url: dict[str, str] = {}
         self._next_check_at = -math.inf
         self._next_reclaim_at = -math.inf
-        self._slow_until = -math.inf
-        self._was_slow = False
+        self._warn_slow_until = -math.inf
+        self._was_last_response_slow = False
         self.is_full = False
         self.last_error = ""
         self.local_url = ""
-        self.rebuild_advice = REBUILD_EXTERNAL_ADVICE
+        self.is_managed = False
         self.get_local_faults: Callable[[], Sequence[str]] = tuple
 
-    def record_latency(self, took_s: float) -> None:
-        """Record that a request to etcd took ``took_s`` seconds, to notice when etcd is slow.
-
-        After two slow answers in a row, the status warns for 10 s. A single slow answer causes no
-        warning, since that is normal while etcd elects a leader.
-        """
-        if took_s > SLOW_RESPONSE_S and self._was_slow:
-            self._slow_until = clock.elapsed_s() + SLOW_WARNING_DURATION_S
-        self._was_slow = took_s > SLOW_RESPONSE_S
+    def record_latency(self, latency_s: float) -> None:
+        """Warn after two slow responses in a row. One is normal while etcd elects a leader."""
+        is_slow = latency_s > SLOW_RESPONSE_S
+        if is_slow and self._was_last_response_slow:
+            self._warn_slow_until = clock.elapsed_s() + SLOW_WARNING_DURATION_S
+        self._was_last_response_slow = is_slow
 
     @property
     def outage_cause(self) -> str:
-        """Why etcd cannot be used, with the remedy; empty if it can."""
+        """Why etcd is unavailable and how to fix it, or "" if it is available."""
         if self.is_full:
             return OUT_OF_SPACE_MESSAGE
-        return self._explain_failure() if self.last_error else ""
+        return self._explain_outage() if self.last_error else ""
 
-    def _explain_failure(self) -> str:
-        failure = self.last_error
-        errors = [each for each in self._statuses.values() if isinstance(each, EtcdError)]
-        no_quorum = (
-            "etcd has no quorum: two of its three members must run and reach each other. Start a"
-            f" second one, or repair the network between them. {self.rebuild_advice}"
-        )
-        if any("no leader" in str(each) for each in (failure, *errors)):
-            # If this machine's member is one of the missing two, its fault has the remedy. The
-            # general advice would send the administrator to the network, or to a new etcd.
-            own = self._statuses.get(self.local_url)
-            if isinstance(own, EtcdError) and not own.code and (faults := self.get_local_faults()):
-                return f"etcd has no quorum. {faults[0]}"
+    @property
+    def may_be_starting(self) -> bool:
+        """Whether all current problems could be caused by members that are still starting."""
+        if self.is_full or self.get_local_faults():
+            return False
+        return all(_AVAILABILITY_ERROR.search(error) for error in self._errors())
+
+    def _errors(self) -> list[str]:
+        """Return the error messages of the last poll and the last status requests."""
+        statuses = self._status_by_url.values()
+        errors = [str(status) for status in statuses if isinstance(status, EtcdError)]
+        return [self.last_error, *errors] if self.last_error else errors
+
+    def _unreachable_members(self) -> dict[str, str]:
+        """Return the connection error by member URL. An error with a gRPC code came from etcd."""
+        return {
+            url: str(status)
+            for url, status in self._status_by_url.items()
+            if isinstance(status, EtcdError) and not status.code
+        }
+
+    def _connectivity_advice(self) -> str:
+        return connectivity_advice(self._etcd.urls, is_managed=self.is_managed)
+
+    def _explain_outage(self) -> str:
+        """Return the most specific known cause of the failed poll, and its most likely fix."""
+        unreachable = self._unreachable_members()
+        local_faults = self.get_local_faults()
+        advice = self._connectivity_advice()
+        no_quorum = f"etcd has no quorum. {advice} {RESTORE_HINT}"
+        if any("no leader" in error for error in self._errors()):
+            if self.local_url in unreachable and local_faults:
+                return f"etcd has no quorum. {local_faults[0]}"
             return no_quorum
-        if errors and len(errors) == len(self._statuses) and not any(each.code for each in errors):
-            if faults := self.get_local_faults():
-                return faults[0]
-            # From its start until its first quorum, a member takes connections but answers nothing.
-            if str(self._statuses.get(self.local_url)).startswith(TIMEOUT_PREFIX):
+        if unreachable and len(unreachable) == len(self._status_by_url):
+            if local_faults:
+                return local_faults[0]
+            # Until its first quorum, a member accepts connections but does not respond.
+            if unreachable.get(self.local_url, "").startswith(TIMEOUT_PREFIX):
                 return no_quorum
-            return (
-                "No etcd member answers: etcd is down, unreachable or too slow."
-                " Check also the firewall, and any settings and certificates for etcd."
-            )
-        if failure.startswith(TIMEOUT_PREFIX):
-            advice = "Check its members, disks and network."
-            return f"etcd is slow or has no quorum: {failure}. {advice}"
-        return f"etcd cannot be used: {failure}."
+            if any(_AVAILABILITY_ERROR.search(error) for error in unreachable.values()):
+                return f"Cannot reach any etcd member. {advice}"
+            return "Cannot reach any etcd member. Check the etcd addresses and certificates."
+        if self.last_error.startswith(TIMEOUT_PREFIX):
+            return f"etcd is slow or has no quorum. {advice} Also check the disks and network."
+        return f"etcd is unavailable: {self.last_error}."
 
     def problems(self) -> Iterator[str]:
-        """Yield warnings that etcd is unusable, is slow, or has a member that does not answer."""
+        """Yield warnings if etcd is unavailable or slow, or has unreachable members."""
         if cause := self.outage_cause:
             yield cause
-        if clock.elapsed_s() < self._slow_until:
-            yield f"etcd is slow: answers take more than {SLOW_RESPONSE_S:g} s. Check its disks and network."
-        for url, status in self._statuses.items():
-            if isinstance(status, EtcdError) and not status.code:
-                yield f"The etcd member {url} does not answer: {status}."
+        if clock.elapsed_s() < self._warn_slow_until:
+            yield (
+                f"etcd is slow: responses take more than {SLOW_RESPONSE_S:g} s. Check its disks and"
+                " network."
+            )
+        urls_by_error = defaultdict(list)
+        for url, error in sorted(self._unreachable_members().items()):
+            urls_by_error[error].append(url)
+        for error, urls in urls_by_error.items():
+            warning = f"Cannot reach etcd at {', '.join(urls)}: {error}."
+            # An outage or a local fault has its own warning, which already suggests the fix.
+            if not cause and not self.get_local_faults() and _AVAILABILITY_ERROR.search(error):
+                warning += f" {self._connectivity_advice()}"
+            yield warning
 
     def warnings(self) -> Iterator[str]:
-        """Yield all warnings about etcd: its faults, and versions that must be replaced."""
+        """Yield all warnings about etcd, including versions that must be replaced."""
         yield from self.problems()
-        yield from versions.warnings(self._versions)
+        yield from versions.warnings(self._version_by_url)
 
     def advice(self) -> Iterator[str]:
-        """Yield a sentence for each version of etcd in use that works, but should be replaced."""
-        return versions.advice(self._versions.values())
-
-    async def _record_versions(self) -> None:
-        """Remember which version of etcd each etcd member runs, for warnings about versions.
-
-        A member that is down keeps its last known version. It may have crashed because that version
-        does not fit the other members, and the warning about the mismatch must then stay.
-        """
-        self._versions = {url: v for url, v in self._versions.items() if url in self._statuses}
-        for url, status in self._statuses.items():
-            if isinstance(status, dict):
-                said = status.get("version")
-            else:
-                said = await self._query_version(url) if "no leader" in str(status) else ""
-            if version := versions.extract_version(said):
-                self._versions[url] = version
-
-    async def _query_version(self, url: str) -> object:
-        """Ask an etcd member that has no leader for its version; return "" if it does not answer.
-
-        The request goes straight to the HTTP gateway. The class `EtcdClient` would add a header that
-        tells a member to refuse the request while it has no leader.
-        """
-        with suppress(EtcdError):
-            request = MemberRequest(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
-            return (await self._etcd.gateway.post(request)).get("version")
-        return ""
+        """Yield a recommendation for each etcd version that works but should be upgraded."""
+        return versions.advice(self._version_by_url.values())
 
     async def check(self, *, reclaim_space: bool) -> None:
-        """Ask each etcd member for its status, and record its faults and its version.
+        """Refresh the status of each etcd member, and optionally reclaim space if etcd is full.
 
-        While etcd has no known fault, this does nothing if the last check was under 10 s ago. If
-        ``may_clean`` is true and etcd is out of space, it also tries to free space in etcd.
+        While etcd is healthy, this runs at most once per `CHECK_INTERVAL_S`.
         """
         etcd = self._etcd
         now = clock.elapsed_s()
@@ -168,34 +164,51 @@ class EtcdHealthMonitor:
             return
         self._next_check_at = now + CHECK_INTERVAL_S
         urls = etcd.urls
-        asked = [etcd.call_member(url, "maintenance/status", {}, etcd.timeout_s) for url in urls]
-        self._statuses = dict(zip(urls, await asyncio.gather(*asked), strict=True))
+        requests = [etcd.call_member(url, "maintenance/status", {}, etcd.timeout_s) for url in urls]
+        statuses = await asyncio.gather(*requests)
+        self._status_by_url = dict(zip(urls, statuses, strict=True))
         await self._record_versions()
-        alarms = [each.get("errors") for each in self._statuses.values() if isinstance(each, dict)]
+        alarms = [status.get("errors") for status in statuses if isinstance(status, dict)]
         if self.is_full or "NOSPACE" in str(alarms):
             await self._probe_free_space()
         if self.is_full and reclaim_space and now >= self._next_reclaim_at:
-            cleaning = asyncio.create_task(self._reclaim_space())
             try:
-                # An answer may take minutes, or be lost, while somebody else frees the space.
-                while not (await asyncio.wait([cleaning], timeout=PROBE_INTERVAL_S))[0]:
-                    if await self._probe_free_space():
-                        break
-                if cleaning.done():
-                    cleaning.result()
+                await self._reclaim_until_writable()
             except EtcdError as error:
                 self._next_reclaim_at = now + RECLAIM_INTERVAL_S
-                log.warning("The space of etcd could not be freed: %s.", error)
-            finally:
-                cleaning.cancel()
+                log.warning("Could not reclaim space in etcd: %s.", error)
+
+    async def _record_versions(self) -> None:
+        """Record the etcd version of each member.
+
+        A member that is down keeps its last known version. It may have crashed because of a version
+        mismatch, so the warning about the mismatch must remain.
+        """
+        for removed_url in self._version_by_url.keys() - self._status_by_url.keys():
+            del self._version_by_url[removed_url]
+        for url, status in self._status_by_url.items():
+            if isinstance(status, dict):
+                reported = status.get("version")
+            else:
+                reported = await self._query_version(url) if "no leader" in str(status) else ""
+            if version := versions.extract_version(reported):
+                self._version_by_url[url] = version
+
+    async def _query_version(self, url: str) -> object:
+        """Return the version of a member that has no leader, or "" if it does not respond.
+
+        This bypasses `EtcdClient`, whose require-leader header would make the request fail.
+        """
+        with suppress(EtcdError):
+            request = MemberRequest(url, "maintenance/status", {}, {}, self._etcd.timeout_s)
+            return (await self._etcd.gateway.post(request)).get("version")
+        return ""
 
     async def _probe_free_space(self) -> bool:
-        """Find out by a small write whether etcd is out of space, and set ``is_full``.
+        """Update ``is_full`` by attempting a small write, and return whether etcd has space.
 
-        Returns True if etcd has space, and False if it is full. If the write fails for another
-        reason, ``is_full`` keeps its value.
+        Listing the alarms instead would require etcd's root role.
         """
-        # etcd's list of alarms would tell too, but only a user with etcd's root role may read it.
         try:
             await self._etcd.transact([self._etcd.put_op("probe", b"1")])
             self.is_full = False
@@ -203,24 +216,37 @@ class EtcdHealthMonitor:
             self.is_full |= error.is_out_of_space
         return not self.is_full
 
-    async def _reclaim_space(self) -> None:
-        """Free space in a full etcd, so that it accepts writes again.
+    async def _reclaim_until_writable(self) -> None:
+        """Reclaim space in etcd, but stop waiting as soon as it accepts writes again.
 
-        This drops the old revisions of all etcd keys, shrinks etcd's database files, and clears
-        etcd's "out of space" alarm. It does nothing if other software also stores data in this
-        etcd, since that software may need the old revisions.
+        The response can take minutes or get lost, and another server may free the space first.
+        """
+        reclaim_task = asyncio.create_task(self._reclaim_space())
+        try:
+            while True:
+                done, _ = await asyncio.wait([reclaim_task], timeout=PROBE_INTERVAL_S)
+                if done or await self._probe_free_space():
+                    break
+            if reclaim_task.done():
+                reclaim_task.result()
+        finally:
+            reclaim_task.cancel()
+
+    async def _reclaim_space(self) -> None:
+        """Compact and defragment etcd, and clear its NOSPACE alarm.
+
+        Does nothing if other software also stores keys there, since it may need the old revisions.
         """
         etcd = self._etcd
-        # From the key "\0" to the end "\0" is etcd's way to select all keys.
-        ranges = etcd.key_range(""), {"key": "AA==", "range_end": "AA=="}
-        answer = await etcd.read(*[each | {"count_only": True} for each in ranges])
-        ours, everyone = (each["response_range"].get("count") for each in answer["responses"])
-        if ours != everyone:
+        count_only = {"count_only": True}
+        response = await etcd.read(etcd.key_range("") | count_only, _ALL_KEYS | count_only)
+        our_keys, all_keys = (result["response_range"] for result in response["responses"])
+        if our_keys.get("count") != all_keys.get("count"):
             return
         self._next_reclaim_at = clock.elapsed_s() + RECLAIM_INTERVAL_S
-        log.warning("etcd is out of space. Compacting it; switch on its automatic compaction.")
-        with suppress(EtcdError):  # it may be compacted already
-            request = {"revision": get_revision(answer), "physical": True}
+        log.warning("etcd is out of space and is being compacted. Enable automatic compaction.")
+        with suppress(EtcdError):  # It may already be compacted.
+            request = {"revision": get_revision(response), "physical": True}
             await etcd.call("kv/compaction", request, timeout_s=DEFRAGMENT_TIMEOUT_S)
         for url in etcd.urls:
             await etcd.call_member(url, "maintenance/defragment", {}, DEFRAGMENT_TIMEOUT_S)

@@ -1,14 +1,13 @@
-"""Run the etcd member of this machine for as long as the server runs: ``--with-etcd``.
+"""Run this machine's etcd member as a child process of the server (``--with-etcd``).
 
-If the etcd member has data from an earlier run, it is simply started. Otherwise the server asks the
-other two members whether they already have a cluster. If so, the member *joins* that cluster in the
-place of a lost member. If not, it *founds* a new cluster together with them. If they do not answer,
-it starts as a founder, and starts over if they turn out to have a cluster.
+A member that has data is simply started. One without data joins its peers' cluster, in place of a
+lost member, or bootstraps a new cluster with them if they have none. If the peers do not respond,
+it bootstraps, and starts over if they turn out to have a cluster.
 
-etcd reads the certificates that it trusts only at its start, so it is restarted when the public
-keys on the SERVER lines change.
+etcd only reads its trusted certificates at startup, so it is restarted when the public keys on the
+SERVER lines change.
 
-A member whose data conflicts with both others is kept stopped until etcd is rebuilt. It is not
+A member whose data conflicts with both peers stays stopped until etcd is rebuilt. It is not
 replaced automatically, because it may have the only copy of the newest data.
 """
 
@@ -37,13 +36,12 @@ from palserver.config.etcd_mode import MANAGED_ETCD_DIR
 from palserver.config.files.loader import LoadedFiles
 from palserver.config.settings import Settings
 from palserver.install.program import find_etcd
-from palserver.model.addresses import is_loopback
-from palserver.model.alerts import Alert, abbreviate_names
+from palserver.model.alerts import Alert
 from palserver.triad import configuration
 from palserver.triad.etcd import versions
+from palserver.triad.etcd.advice import connectivity_advice
 from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
 from palserver.triad.etcd.gateway import cancel_and_wait
-from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE
 from palserver.triad.etcd.member_config import (
     EtcdMember,
     build_member_config,
@@ -52,74 +50,49 @@ from palserver.triad.etcd.member_config import (
     reconcile_members,
 )
 from palserver.triad.etcd.tls_probe import explain_trust_failure, probe_tls, query_peer_port
+from palserver.triad.managed_etcd import etcd_log
 from palserver.triad.managed_etcd.divergence_monitor import CHECK_INTERVAL_S, DivergenceMonitor
 from palserver.triad.managed_etcd.membership import explain_orphaned_member, replace_lost_member
 
 REQUEST_TIMEOUT_S = 3.0
 POLL_INTERVAL_S = 0.25
-WRONG_CLUSTER_CHECKS = 3
-"""How many checks in a row must show that a new etcd member has begun a cluster by mistake.
-
-That happens when it starts without data while the other two members cannot be reached, although
-they already have a cluster. Its data is then deleted, and it joins their cluster.
-"""
-
-STOP_TIMEOUT_S = 3.0
-"""How long a stopping etcd gets to pass on its leadership. Killing it then loses no data."""
-
-STABLE_AFTER_S = 10.0
-"""How long the etcd process must run before the warnings about its earlier failures end.
-
-It is also the longest pause between two attempts to start the process.
-"""
-
 TLS_PROBE_INTERVAL_S = 5.0
-"""The pause between two tests of whether the other etcd members accept this one's certificate."""
+LOG_SCAN_INTERVAL_S = 10.0
+MAX_RESTART_DELAY_S = 10.0
+STABLE_AFTER_S = 10.0  # The uptime after which the restart delay is reset.
+STOP_TIMEOUT_S = 3.0  # Time to transfer leadership. Killing etcd afterward loses no data.
 
-MAX_LOG_BYTES = 10 << 20
-LOG_TAIL_BYTES = 1 << 16
+WRONG_CLUSTER_CHECKS = 3
+"""Consecutive checks that must show a mistaken bootstrap before the member's data is deleted."""
 
-# The shell becomes etcd. Its child ends the process group when the pipe from the server closes,
-# which it also does when the server is killed. On Windows a job object does that.
+# The shell execs etcd. Its child kills the process group when the pipe from the server closes, even
+# if the server was killed. On Windows, a job object does this.
 _EXIT_WITH_PARENT_SCRIPT = 'exec 3<&0; (read _ <&3; kill -s KILL 0) & exec "$@" </dev/null 3<&-'
 
-# etcd would take them for its own: systemd's socket, its settings, a proxy for its peers.
-_is_excluded_variable = re.compile(
+# etcd must not inherit systemd's socket, another etcd's settings, or a proxy.
+_EXCLUDED_VARIABLE = re.compile(
     r"NOTIFY_SOCKET|ETCD_(?!UNSUPPORTED_ARCH).*|HTTPS?_PROXY", re.IGNORECASE
-).fullmatch
-# How etcd ends if its data is older than what the cluster knows of the member.
-_find_outdated = re.compile(r"tocommit\(\d+\) is out of range|permanently removed").search
-_find_fatal = re.compile(r'"level":"(?:fatal|panic)"|^panic:').search
-# How etcd refuses a peer whose address is not one that the peer's certificate stands for.
-_find_rejected_addresses = re.compile(
-    r'"remote-addr":"\[?([\w.:%]+?)\]?:\d+".*(?:match any of DNSNames|certificate is valid for)'
-).findall
-
-_OUTDATED_DATA_ADVICE = (
-    "Its data is outdated. If another machine has its place, and it is to take that back, delete"
-    f" the folder etcd in its state folder. {REBUILD_MANAGED_ADVICE}"
 )
-_NO_DATA_ADVICE = (
-    f"It has no data, and can join only while both other members run. {REBUILD_MANAGED_ADVICE}"
-)
+_DIRECTORY_PATH = re.compile(r"(?<=\s)/\S*/")
 
 log = logging.getLogger("palserver")
 
 
 class EtcdSupervisor:
-    """Runs this machine's etcd member as a child process, with its files in the state folder.
-
-    It keeps the list ``alerts`` filled with warnings about the process. The constructor raises
-    ConfigError if the etcd program is missing or its ports are taken.
+    """Starts, monitors and restarts the local etcd member.
 
     Attributes:
-        members: All three etcd members, each with the public key of its SERVER line.
-        trusted: The servers' public keys that the running process trusts. After a reread has
-            changed them in ``members``, this has the old ones until the process is restarted.
-        divergence: Compares this member's data with that of the other two.
+        members: All three etcd members, each with the public key from its SERVER line.
+        trusted_keys: The public keys that the running process trusts. After a reread, they differ
+            from those in ``members`` until etcd has restarted.
+        divergence: Compares the local member's data with that of its peers.
     """
 
     def __init__(self, settings: Settings, files: LoadedFiles, alerts: list[Alert]) -> None:
+        """Prepare to run etcd. The ``alerts`` list is updated in place with current warnings.
+
+        Raises ConfigError if etcd is not installed or its ports are in use.
+        """
         self._settings = settings
         self._files = files
         self._alerts = alerts
@@ -130,9 +103,9 @@ class EtcdSupervisor:
         self._credentials = configuration.derive_credentials(files, self._local)
         self.trusted_keys = {*files.etcd_keys}
         self._etcd_dir = settings.state_dir / MANAGED_ETCD_DIR
-        # Under another name the machine is a new member.
+        # A renamed machine is a new member, so it gets a new data directory.
         self._data_dir = self._etcd_dir / f"{self._local.name}-{self._local.port}"
-        # This file exists from the member's start as a founder until it has been part of a quorum.
+        # This file exists from the start of a bootstrap until the member's first quorum.
         self._bootstrap_marker = self._data_dir.with_name(f"{self._data_dir.name}.new")
         self._log_path = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
@@ -144,273 +117,255 @@ class EtcdSupervisor:
 
     @property
     def urls(self) -> list[str]:
-        """The URLs at which the three members serve clients, beginning with this machine's."""
+        """The client URLs of the three members, with the local one first."""
         return [self._local.url(), *self._peer_urls]
 
     @property
     def _peers(self) -> list[EtcdMember]:
-        return [each for each in self.members if each != self._local]
+        return [member for member in self.members if member != self._local]
 
     @property
     def _peer_urls(self) -> list[str]:
-        return [each.url() for each in self._peers]
+        return [peer.url() for peer in self._peers]
 
     def update_trusted_keys(self, files: LoadedFiles) -> None:
-        """Make this machine's etcd member trust the servers of a newly read license, and no others.
+        """Make the local etcd member trust exactly the server keys in a reloaded license.
 
-        ``files`` has that license, whose SERVER lines give the public keys to trust. A background
-        task then restarts the etcd process, since etcd reads its certificates only at its start.
+        The supervising task notices the new credentials, and restarts etcd to apply them.
         """
-        own, named = configuration.find_etcd_members(self._settings, files)
-        self._local = replace(self._local, public_key=own.public_key)
-        members = reconcile_members(self.members, named)
-        members[named.index(own)] = self._local
+        new_local, licensed_members = configuration.find_etcd_members(self._settings, files)
+        self._local = replace(self._local, public_key=new_local.public_key)
+        members = reconcile_members(self.members, licensed_members)
+        members[licensed_members.index(new_local)] = self._local
         self.members = members
         self._credentials = configuration.derive_credentials(files, self._local)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Keep etcd running during a ``with`` block, and restart it whenever it ends."""
-        keeper = asyncio.create_task(self._supervise())
-        tester = asyncio.create_task(self._watch_trust())
-        monitor = asyncio.create_task(self._watch_divergence())
+        """Keep etcd running and monitored for the duration of a ``with`` block."""
+        supervise_task = asyncio.create_task(self._supervise())
+        peer_task = asyncio.create_task(self._monitor_peers())
+        divergence_task = asyncio.create_task(self._monitor_divergence())
         try:
             yield
         finally:
-            await cancel_and_wait(monitor)
-            await cancel_and_wait(tester)
-            await cancel_and_wait(keeper)
+            await cancel_and_wait(divergence_task)
+            await cancel_and_wait(peer_task)
+            await cancel_and_wait(supervise_task)
             await self._stop()
 
-    async def _watch_trust(self) -> None:
-        """Test the other etcd members every few seconds, and keep the warnings about them current.
-
-        The warnings name members that refuse each other's certificates, or belong to different
-        clusters.
-        """
+    async def _monitor_peers(self) -> None:
+        """Periodically warn about members with untrusted certificates or in a different cluster."""
         while tls := self._files.etcd_tls:
-            own, peers = self._local, self._peers
-            outcomes = await asyncio.gather(*(probe_tls(each, tls.current) for each in peers))
-            texts = [
-                explain_trust_failure(own, *each) for each in zip(peers, outcomes, strict=True)
+            local = self._local
+            peers = self._peers
+            handshakes = await asyncio.gather(*(probe_tls(peer, tls.current) for peer in peers))
+            warnings = [
+                explain_trust_failure(local, peer, handshake)
+                for peer, handshake in zip(peers, handshakes, strict=True)
             ]
-            texts += await self._find_orphaned_members(tls)
-            self._peer_alerts = [Alert(kind="etcd", text=text) for text in texts if text]
+            warnings += await self._find_orphaned_members(tls)
+            self._peer_alerts = [Alert(kind="etcd", text=text) for text in warnings if text]
             self._publish_alerts(self._process_alerts)
             await asyncio.sleep(TLS_PROBE_INTERVAL_S)
 
-    async def _watch_divergence(self) -> None:
-        """Compare the members' data every few seconds, and keep the warning about it current."""
+    async def _monitor_divergence(self) -> None:
+        """Periodically compare the members' data, and update the warning about it."""
         while tls := self._files.etcd_tls:
             await asyncio.sleep(CHECK_INTERVAL_S)
-            async with self._connect() as etcd:
+            async with self._connect(self.urls) as etcd:
                 await self.divergence.check(etcd, self._local, self._peers, tls.current)
             self._publish_alerts(self._process_alerts)
 
     async def _wait_while_isolated(self) -> None:
-        """Delay the start while this member conflicts with both others, unless it is outdated."""
+        """Delay startup while the local data conflicts with both peers, unless it is outdated."""
         while self.divergence.is_isolated and not self.divergence.is_outdated:
             self._publish_alerts([])
             await asyncio.sleep(POLL_INTERVAL_S)
         self._is_outdated |= self.divergence.is_outdated
 
     @asynccontextmanager
-    async def _connect(self) -> AsyncIterator[EtcdClient]:
-        etcd = EtcdClient(self.urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls)
+    async def _connect(self, urls: list[str]) -> AsyncIterator[EtcdClient]:
+        etcd = EtcdClient(urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls)
         try:
             yield etcd
         finally:
             await etcd.close()
 
     async def _find_orphaned_members(self, tls: ssl.SSLContext) -> list[str]:
-        """Check for each etcd member whether both other machines of its cluster were replaced.
+        """Warn about etcd members that can never reach a quorum, because both peers were replaced.
 
-        Such a member is alone in its old cluster, and can never reach a quorum again. The result
-        has one text for each of the three members: a warning, or "" if the member is fine. If this
-        machine's etcd member has a quorum, the check is skipped and the result is ``[]``.
+        Returns a warning or "" for each member, or nothing while the local member has a quorum.
         """
         members = self.members
-        async with self._connect() as etcd:
+        async with self._connect(self.urls) as etcd:
             if await _list_members(etcd, self._local.url()):
                 return []
-        lists = await asyncio.gather(*(query_peer_port(each, "members", tls) for each in members))
+        requests = [query_peer_port(member, "members", tls) for member in members]
+        member_lists = await asyncio.gather(*requests)
         return [
-            explain_orphaned_member(*each, members) for each in zip(members, lists, strict=True)
+            explain_orphaned_member(member, member_list, members)
+            for member, member_list in zip(members, member_lists, strict=True)
         ]
 
-    def _publish_alerts(self, faults: list[Alert]) -> None:
-        self._process_alerts = faults
-        self._alerts[:] = [*self.divergence.alerts(self._local), *self._peer_alerts, *faults]
+    def _publish_alerts(self, process_alerts: list[Alert]) -> None:
+        self._process_alerts = process_alerts
+        divergence_alerts = self.divergence.alerts(self._local)
+        self._alerts[:] = [*divergence_alerts, *self._peer_alerts, *process_alerts]
 
     async def _supervise(self) -> None:
-        """Run this machine's etcd process, and restart it whenever it ends, until cancelled.
-
-        Each failure causes a warning that says why the process ended. While the process keeps
-        failing, the pause before the restart doubles, up to 10 s.
-        """
-        async with self._connect() as etcd:
+        """Run etcd until canceled. After a failure, warn and restart with exponential backoff."""
+        async with self._connect(self.urls) as etcd:
             await self.divergence.check_saved_state(etcd, self._local, self._peers)
-        pause_s = POLL_INTERVAL_S
+        delay_s = POLL_INTERVAL_S
         while True:
-            began = clock.elapsed_s()
+            started_at = clock.elapsed_s()
             try:
-                cause = await self._run_once()
+                failure = await self._run_once()
             except PalError as error:
-                cause = f"cannot join the others: {error.message} {error.advice}"
+                failure = f"cannot join the cluster. {error.message} {error.advice}"
             except OSError as error:
-                cause = f"cannot be started: {explain(error)}."
-            if not cause:
+                failure = f"cannot be started: {explain(error)}."
+            if not failure:
                 continue
-            text = f"The etcd member of {self._local.host} {cause.strip()} It is started again."
-            # Every client can read the status, so it has no paths.
-            self._publish_alerts([Alert(kind="etcd", text=re.sub(r"(?<=\s)/\S*/", "", text))])
-            has_settled = clock.elapsed_s() - began > STABLE_AFTER_S
-            pause_s = POLL_INTERVAL_S if has_settled else min(STABLE_AFTER_S, 2 * pause_s)
-            await asyncio.sleep(pause_s)
+            text = f"The etcd member on {self._local.host} {failure.strip()} Retrying."
+            # Any client can read the status, so it must not reveal paths.
+            self._publish_alerts([Alert(kind="etcd", text=_DIRECTORY_PATH.sub("", text))])
+            was_stable = clock.elapsed_s() - started_at > STABLE_AFTER_S
+            delay_s = POLL_INTERVAL_S if was_stable else min(MAX_RESTART_DELAY_S, 2 * delay_s)
+            await asyncio.sleep(delay_s)
 
     async def _run_once(self) -> str:
-        """Start the etcd process, wait until it ends, and return why it has ended.
+        """Run etcd until it exits, and describe the failure.
 
-        The result is empty if the process was stopped only to restart it after a reread has changed
-        the public keys on the SERVER lines, or because its data conflicts with both other members.
+        Returns "" if it was stopped on purpose: to load new keys, or because its data has diverged.
         """
         await self._wait_while_isolated()
         await self._check_version()
         command = self._configure(join=await self._prepare_join())
         if self.divergence.is_outdated:
-            return f"cannot join the others. {_OUTDATED_DATA_ADVICE}"
+            return f"cannot join the cluster. {etcd_log.OUTDATED_DATA_MESSAGE}"
         credentials = self._credentials
-        self.trusted_keys = {each.public_key for each in self.members if each.public_key}
-        process, offset = self._start(command)
-        log.info(
-            "Started %s as process %d. Its log: %s", self._program, process.pid, self._log_path
-        )
-        look_at = clock.elapsed_s() + STABLE_AFTER_S
-        looked_to = offset
-        checking = asyncio.create_task(self._verify_bootstrap())
+        self.trusted_keys = {member.public_key for member in self.members if member.public_key}
+        process, log_offset = self._start(command)
+        log.info("Started %s as process %d. Log: %s", self._program, process.pid, self._log_path)
+        bootstrap_task = asyncio.create_task(self._verify_bootstrap())
         try:
-            while (
-                process.poll() is None
-                and not self._has_wrong_cluster
-                and not self.divergence.is_isolated
-                and credentials is self._credentials
-            ):
-                await asyncio.sleep(POLL_INTERVAL_S)
-                if clock.elapsed_s() > look_at:
-                    look_at = clock.elapsed_s() + STABLE_AFTER_S
-                    self._publish_alerts(
-                        _rejected_peer_alerts(self._local.host, self._read_log(looked_to))
-                    )
-                    with suppress(OSError):
-                        looked_to = self._log_path.stat().st_size
-                        if looked_to > MAX_LOG_BYTES:
-                            await asyncio.to_thread(self._rotate_log)
-                            offset = 0
-                            looked_to = 0
+            log_offset = await self._monitor_process(process, log_offset)
         finally:
-            await cancel_and_wait(checking)
+            await cancel_and_wait(bootstrap_task)
         if credentials is not self._credentials:
-            log.info("Restarting the etcd member for the new keys of the SERVER lines.")
-            process.kill()  # the other member restarts too, so nobody could take its leadership
+            log.info("Restarting the etcd member to apply the new server keys.")
+            process.kill()  # The peer is restarting too, so leadership cannot be transferred.
             await self._stop()
             return ""
         await self._stop()
         if self.divergence.is_isolated:
             return ""
         if self._has_wrong_cluster:
-            return "had begun a new cluster, but the others already have one."
-        said = self._read_log(offset)
-        self._is_outdated = bool(_find_outdated(said))
-        cause = _explain_exit(said)
+            return "bootstrapped a new cluster, but its peers already have one."
+        log_text = etcd_log.read_tail(self._log_path, log_offset)
+        self._is_outdated = etcd_log.reports_outdated_data(log_text)
+        cause = etcd_log.explain_exit(log_text, connectivity_advice(self.urls, is_managed=True))
         if credentials:
-            description = await asyncio.to_thread(versions.read_version_output, self._program)
-            cause = f"{cause} {versions.explain_ed25519(description)}"
-        return f"has ended with status {process.returncode}. {cause}"
+            version_output = await asyncio.to_thread(versions.read_version_output, self._program)
+            cause = f"{cause} {versions.explain_ed25519(version_output)}"
+        return f"exited with status {process.returncode}. {cause}"
+
+    async def _monitor_process(self, process: subprocess.Popen[bytes], log_offset: int) -> int:
+        """Scan and rotate etcd's log until the process exits or must be stopped.
+
+        Each scan replaces the warnings about earlier failures. Returns the offset at which this
+        process's output starts, which rotation resets to 0.
+        """
+        initial_credentials = self._credentials
+        next_scan_at = clock.elapsed_s() + LOG_SCAN_INTERVAL_S
+        scanned_bytes = log_offset
+        while (
+            process.poll() is None
+            and not self._has_wrong_cluster
+            and not self.divergence.is_isolated
+            and self._credentials is initial_credentials
+        ):
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if clock.elapsed_s() > next_scan_at:
+                next_scan_at = clock.elapsed_s() + LOG_SCAN_INTERVAL_S
+                new_text = etcd_log.read_tail(self._log_path, scanned_bytes)
+                self._publish_alerts(etcd_log.rejected_peer_alerts(self._local.host, new_text))
+                with suppress(OSError):
+                    scanned_bytes = self._log_path.stat().st_size
+                    if scanned_bytes > etcd_log.MAX_LOG_BYTES:
+                        await asyncio.to_thread(etcd_log.rotate, self._log_path)
+                        log_offset = 0
+                        scanned_bytes = 0
+        return log_offset
 
     async def _check_version(self) -> None:
-        """Raise PalError if this machine's etcd is too old or too new for the other members."""
+        """Raise PalError if the local etcd is too old or too new for its peers."""
         tls = self._files.etcd_tls
-        if tls and (running := await versions.query_peers(self._peers, tls)):
-            own = await asyncio.to_thread(versions.program_version, self._program)
-            versions.check_compatible(own, running)
+        if tls and (peer_versions := await versions.query_peers(self._peers, tls)):
+            local_version = await asyncio.to_thread(versions.program_version, self._program)
+            versions.check_compatible(local_version, peer_versions)
 
     async def _verify_bootstrap(self) -> None:
-        """Notice if this machine's etcd member has begun a new cluster by mistake.
+        """Detect that the local member bootstrapped a cluster although its peers already have one.
 
-        It begins a new cluster when it has no data and the other two members do not answer. If they
-        turn out to have a cluster without it, it would never reach a quorum. This method then sets
-        ``_has_wrong_cluster``, so that the process is stopped and joins their cluster instead.
+        This happens if it starts without data while they are unreachable. It would never reach a
+        quorum, so ``_has_wrong_cluster`` is set to make it restart and join them.
         """
         if not self._bootstrap_marker.exists():
             return
-        etcd = EtcdClient(
-            self._peer_urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls
-        )
         failed_checks = 0
-        try:
+        async with self._connect(self._peer_urls) as etcd:
             while failed_checks < WRONG_CLUSTER_CHECKS:
                 await asyncio.sleep(1)
-                urls = (self._local.url(), *self._peer_urls)
-                # A member answers only when it has been part of a quorum.
-                own, *others = await asyncio.gather(*(_list_members(etcd, url) for url in urls))
-                if own:
+                requests = [_list_members(etcd, url) for url in self.urls]
+                local_list, *peer_lists = await asyncio.gather(*requests)
+                if local_list:  # A member only responds once it has been part of a quorum.
                     self._bootstrap_marker.unlink(missing_ok=True)
                     return
-                is_left_out = all(
-                    each and not _is_awaiting_bootstrap(self._find_local_entry(each))
-                    for each in others
+                peers_have_other_cluster = all(
+                    member_list and not _is_awaiting_bootstrap(self._find_local_entry(member_list))
+                    for member_list in peer_lists
                 )
-                failed_checks = failed_checks + 1 if is_left_out else 0
+                failed_checks = failed_checks + 1 if peers_have_other_cluster else 0
             self._has_wrong_cluster = True
-        finally:
-            await etcd.close()
 
-    def _find_local_entry(self, listed: list[Json]) -> Json:
-        """Return this machine's entry in etcd's list of members; empty if it has none."""
-        own_urls = [self._local.url(for_peers=True)]
-        return next((each for each in listed if each["peerURLs"] == own_urls), {})
+    def _find_local_entry(self, member_list: list[Json]) -> Json:
+        """Return this machine's entry in etcd's member list, or {} if it has none."""
+        local_urls = [self._local.url(for_peers=True)]
+        return next((entry for entry in member_list if entry["peerURLs"] == local_urls), {})
 
     async def _prepare_join(self) -> bool:
-        """Return whether this machine's etcd member must join a running cluster, and prepare that.
+        """Add the local member to its peers' etcd cluster if it has no usable data of its own.
 
-        It must join when it has no usable data and the other two members already have a cluster, as
-        after this machine has replaced a lost one. The lost member is then replaced by this one in
-        etcd's list of members, and any outdated data here is deleted.
+        Returns True if it was added, after deleting any outdated data. Returns False if it should
+        start from its existing data, or bootstrap a new cluster.
         """
         has_data = any(self._data_dir.glob("member/wal/*.wal")) and not self._has_wrong_cluster
         self._has_wrong_cluster = False
         if has_data and not self._is_outdated:
             return False
-        etcd = EtcdClient(
-            self._peer_urls, "", timeout_s=REQUEST_TIMEOUT_S, tls=self._files.etcd_tls
-        )
-        try:
-            lists = await asyncio.gather(*(_list_members(etcd, url) for url in self._peer_urls))
-            place = self._find_local_entry(listed := max(lists, key=len))
-            # It does not join if nobody answers, or if the others still wait for it as a founder.
-            # Nor does it if it has data but no entry: another machine has replaced it, and must not
-            # be pushed out.
-            if not listed or _is_awaiting_bootstrap(place) or (has_data and not place):
+        async with self._connect(self._peer_urls) as etcd:
+            requests = [_list_members(etcd, url) for url in self._peer_urls]
+            member_list = max(await asyncio.gather(*requests), key=len)
+            local_entry = self._find_local_entry(member_list)
+            was_replaced = has_data and not local_entry  # Do not evict the replacement.
+            if not member_list or _is_awaiting_bootstrap(local_entry) or was_replaced:
                 if not has_data:
                     make_private_directory(self._etcd_dir)
                     self._bootstrap_marker.touch()
                 return False
             await replace_lost_member(etcd, self._local, self.members, log.info)
-        except ConfigError:
-            raise
-        except PalError as error:
-            raise PalError(error.message, advice=REBUILD_MANAGED_ADVICE) from error
-        finally:
-            await etcd.close()
         shutil.rmtree(self._data_dir, ignore_errors=True)
         await self.divergence.reset()
         self._bootstrap_marker.unlink(missing_ok=True)
         return True
 
     def _configure(self, *, join: bool) -> list[str]:
-        """Write etcd's configuration file and certificates; return the command that starts etcd.
+        """Write etcd's configuration file and certificates, and return the command that starts it.
 
-        With ``joins``, the etcd member enters a running cluster instead of founding a new one.
+        With ``join``, the member joins an existing cluster instead of bootstrapping one.
         """
         make_private_directory(self._etcd_dir)
         if self._credentials:
@@ -419,7 +374,7 @@ class EtcdSupervisor:
             key = cert
         else:
             ca, cert, key = configuration.find_member_tls_files(self._settings, self._files)
-        settings = build_member_config(
+        config = build_member_config(
             self._local,
             self.members,
             data_dir=self._data_dir,
@@ -429,20 +384,20 @@ class EtcdSupervisor:
             join=join,
             timeout_ms=election_timeout_ms(configuration.etcd_lease_ttl_s(self._files.license)),
         )
-        # JSON is YAML.
-        text = json.dumps({**settings, "logger": "zap"}, indent=2, ensure_ascii=False).encode()
-        file = _write_if_changed(self._etcd_dir / "etcd.yaml", text)
-        command = [str(self._program), "--config-file", str(file)]
-        return (
-            command
-            if sys.platform == "win32"
-            else ["/bin/sh", "-c", _EXIT_WITH_PARENT_SCRIPT, "sh", *command]
-        )
+        # JSON is valid YAML.
+        content = json.dumps({**config, "logger": "zap"}, indent=2, ensure_ascii=False).encode()
+        config_path = _write_if_changed(self._etcd_dir / "etcd.yaml", content)
+        command = [str(self._program), "--config-file", str(config_path)]
+        if sys.platform != "win32":
+            command = ["/bin/sh", "-c", _EXIT_WITH_PARENT_SCRIPT, "sh", *command]
+        return command
 
     def _start(self, command: list[str]) -> tuple[subprocess.Popen[bytes], int]:
         """Start etcd. Return its process, and the offset in etcd.log at which its output begins."""
         environment = {
-            name: value for name, value in os.environ.items() if not _is_excluded_variable(name)
+            name: value
+            for name, value in os.environ.items()
+            if not _EXCLUDED_VARIABLE.fullmatch(name)
         }
         with open(self._log_path, "ab", opener=open_private) as output:
             offset = output.tell()
@@ -458,26 +413,12 @@ class EtcdSupervisor:
         with suppress(subprocess.TimeoutExpired):
             await asyncio.to_thread(process.wait, STOP_TIMEOUT_S)
         process.kill()
-        with process:  # closes the pipe, and waits
+        with process:  # Closes the pipe, and waits for the exit.
             self._process = None
-
-    def _rotate_log(self) -> None:
-        # etcd keeps the file open, and appends to it.
-        shutil.copy(self._log_path, self._log_path.with_suffix(".log.1"))
-        os.truncate(self._log_path, 0)
-
-    def _read_log(self, offset: int) -> str:
-        with suppress(OSError), open(self._log_path, "rb") as file:
-            file.seek(max(offset, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
-            return file.read().decode(errors="replace")
-        return ""
 
 
 def _write_if_changed(path: Path, content: bytes) -> Path:
-    """Write a file that only its owner may read, unless it already has this content.
-
-    An unchanged file is not written again, so that etcd can be restarted even on a full disk.
-    """
+    """Write a private file unless it is up to date, so that etcd can restart on a full disk."""
     if not path.exists() or path.read_bytes() != content:
         with open(path, "wb", opener=open_private) as file:
             file.write(content)
@@ -485,63 +426,25 @@ def _write_if_changed(path: Path, content: bytes) -> Path:
 
 
 async def _list_members(etcd: EtcdClient, url: str) -> list[Json]:
-    """Return etcd's list of members from the member at ``url``; empty if that has no quorum."""
-    answer = await etcd.call_member(url, "cluster/member/list", {}, REQUEST_TIMEOUT_S)
-    return [] if isinstance(answer, EtcdError) else list(answer.get("members", ()))
+    """Return the member list reported by ``url``, or [] if that member has no quorum."""
+    response = await etcd.call_member(url, "cluster/member/list", {}, REQUEST_TIMEOUT_S)
+    return [] if isinstance(response, EtcdError) else list(response.get("members", ()))
 
 
-def _is_awaiting_bootstrap(member: Json) -> bool:
-    """Whether an entry in etcd's member list is an original member that has never started.
-
-    An original member is one that was listed when the cluster was created, and not added later.
-    """
-    return bool(member.get("name") and not member.get("clientURLs"))
-
-
-def _rejected_peer_alerts(host: str, said: str) -> list[Alert]:
-    """Return a warning if the etcd member on ``host`` has refused another member's IP address.
-
-    etcd refuses a member that connects from an address which does not match the host in that
-    member's certificate. ``said`` is the part of etcd's log to search for such refusals. The list
-    is empty if there are none.
-    """
-    # Where a machine's own name is a loopback address, a member refuses itself. That is no fault.
-    addresses = sorted(
-        each for each in set(_find_rejected_addresses(said)) if not is_loopback(each)
-    )
-    if not addresses:
-        return []
-    text = (
-        f"The etcd member of {host} refuses a member that connects from {abbreviate_names(addresses)}: that"
-        " is not the address of its SERVER host. Let the host's name resolve to that address too,"
-        " or give that machine a route to the others with the SERVER host's address as its source."
-    )
-    return [Alert(kind="etcd", text=text)]
-
-
-def _explain_exit(said: str) -> str:
-    """Return why etcd has ended, for the administrator. ``said`` is the end of etcd's log.
-
-    Known causes come with their remedy. Other fatal errors are given in etcd's own words.
-    """
-    if _find_outdated(said):
-        return _OUTDATED_DATA_ADVICE
-    if "has already been bootstrapped" in said:
-        return _NO_DATA_ADVICE
-    for line in filter(_find_fatal, said.splitlines()):
-        with suppress(ValueError, KeyError):
-            entry = json.loads(line)
-            return f"{entry['msg']}: {entry.get('error', 'see etcd.log')}."[:300]
-    return "See etcd.log in its state folder."
+def _is_awaiting_bootstrap(entry: Json) -> bool:
+    """Return whether a member is part of etcd's initial cluster, but has never started."""
+    return bool(entry.get("name") and not entry.get("clientURLs"))
 
 
 def _check_port_free(address: str, port: int) -> None:
+    """Raise ConfigError if etcd would not be able to listen on this port."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         socket.create_server((address, port), family=family).close()
     except OSError as error:
         raise ConfigError(
-            f"etcd cannot listen on port {port} of {address}: {os.strerror(error.errno or 0)}.",
-            advice="If an etcd service has the port, stop it: systemctl disable --now etcd. Or give"
-            " all three servers another --etcd-port. To use that service, name it with --etcd.",
+            f"etcd cannot listen on {address}, port {port}: {os.strerror(error.errno or 0)}.",
+            advice="If an etcd service is using the port, stop it with `systemctl disable --now"
+            " etcd`, or connect to it with --etcd. Otherwise, set a different --etcd-port on all"
+            " three servers.",
         ) from error

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from palserver.model.roles import ROLES
-from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE
+from palserver.triad.managed_etcd.membership import REBUILD_ADVICE
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.keyed_triad import KeyTriad, wait_for_warning
 from tests.support.etcd.triad import LIMIT_S, assert_kept
@@ -61,11 +61,13 @@ def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
     survivor, *lost = triad.nodes
     for node in lost:
         node.kill()
-    wait_for_warning(survivor, REBUILD_MANAGED_ADVICE)
+    wait_for_warning(survivor, "etcd has no quorum")
+    assert f"{triad.etcd_port} and {triad.etcd_port + 1}" in survivor.warnings()
+    assert "delete" not in survivor.warnings()
     triad.nodes[1:] = [triad.new_server(role) for role in ROLES[1:]]
     triad.write_license()
-    assert REBUILD_MANAGED_ADVICE in survivor.administer("reread").stderr
-    wait_for_warning(survivor, "two machines that the license does not name")
+    assert "Restore a triad" in survivor.administer("reread").stderr
+    wait_for_warning(survivor, REBUILD_ADVICE)
     assert "firewall" not in survivor.warnings()
     survivor.stop()
     shutil.rmtree(survivor.state / "etcd")

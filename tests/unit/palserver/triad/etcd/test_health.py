@@ -7,16 +7,18 @@ import pytest
 
 from palserver import clock
 from palserver.triad.election.readiness import LocalEtcdMemberMonitor, find_local_member_url
+from palserver.triad.etcd.advice import connectivity_advice
 from palserver.triad.etcd.client import EtcdClient, EtcdError
-from palserver.triad.etcd.health import REBUILD_MANAGED_ADVICE, EtcdHealthMonitor
+from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
+from palserver.triad.etcd.health import EtcdHealthMonitor
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.etcd.versions import explain_ed25519, read_version_output
-from palserver.triad.managed_etcd.membership import explain_orphaned_member
-from palserver.triad.managed_etcd.supervisor import _explain_exit
+from palserver.triad.managed_etcd.etcd_log import explain_exit
+from palserver.triad.managed_etcd.membership import REBUILD_ADVICE, explain_orphaned_member
 from tests.support.systems import needs_linux
 
 URLS = ["https://lic1:2379", "https://lic2:2379", "https://lic3:2379"]
-REFUSED, SILENT = EtcdError("All connection attempts failed"), EtcdError("no answer in time")
+REFUSED, SILENT = EtcdError("All connection attempts failed"), EtcdError(TIMEOUT_PREFIX)
 
 
 def answering(*answers):
@@ -79,26 +81,59 @@ def test_a_member_is_blamed_only_after_a_while_in_which_etcd_works(monkeypatch, 
     assert vote.should_warn is does_etcd_work
 
 
-@pytest.mark.parametrize(
-    "own, faults, start, has_recipe",
-    [
-        (EtcdError("no leader", 14), [], "etcd has no quorum", True),
-        (SILENT, [], "etcd has no quorum", True),
-        (REFUSED, [], "No etcd member answers", False),
-        (REFUSED, ["The member has ended."], "The member has ended.", False),
-    ],
-)
-def test_the_cause_of_an_outage(own, faults, start, has_recipe):
-    health = EtcdHealthMonitor(answering(own, REFUSED, SILENT))
-    health.last_error, health.local_url, health.rebuild_advice = (
-        "no answer",
-        URLS[0],
-        REBUILD_MANAGED_ADVICE,
-    )
+def checked(*responses, last_error=str(SILENT), faults=()):
+    """Return a monitor that has checked managed members with these responses."""
+    health = EtcdHealthMonitor(answering(*responses))
+    health.last_error = last_error
+    health.local_url = URLS[0]
+    health.is_managed = True
     health.get_local_faults = lambda: faults
     asyncio.run(health.check(reclaim_space=False))
+    return health
+
+
+@pytest.mark.parametrize(
+    "own, faults, start",
+    [
+        (EtcdError("no leader", 14), [], "etcd has no quorum"),
+        (SILENT, [], "etcd has no quorum"),
+        (REFUSED, [], "Cannot reach any etcd member"),
+        (REFUSED, ["The member has ended."], "The member has ended."),
+    ],
+)
+def test_the_cause_of_an_outage(own, faults, start):
+    health = checked(own, REFUSED, SILENT, faults=faults)
+    warnings = " ".join(health.warnings())
     assert health.outage_cause.startswith(start)
-    assert (REBUILD_MANAGED_ADVICE in health.outage_cause) is has_recipe
+    assert warnings.count("ports 2379 and 2380") == (0 if faults else 1)
+    assert "delete" not in warnings
+
+
+def test_members_with_the_same_error_share_one_warning():
+    [warning] = checked({}, SILENT, SILENT, last_error="").warnings()
+    assert f"{URLS[1]}, {URLS[2]}" in warning
+    assert "ports 2379 and 2380" in warning
+
+
+def test_a_certificate_error_is_not_blamed_on_the_firewall_or_on_startup():
+    error = EtcdError("[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed")
+    health = checked(error, error, error, last_error=str(error))
+    assert "certificates" in health.outage_cause
+    assert "2380" not in " ".join(health.warnings())
+    assert not health.may_be_starting
+    assert checked(SILENT, REFUSED, REFUSED).may_be_starting
+
+
+@pytest.mark.parametrize(
+    "urls, is_managed, ports",
+    [
+        ("https://a:4000 https://[::1]:4000", True, "ports 4000 and 4001 "),
+        ("https://a:4000 https://a:4002", True, "ports 4000, 4001, 4002 and 4003 "),
+        ("https://a:4000 https://b:4000", False, "port 4000 "),
+    ],
+)
+def test_the_advice_lists_the_configured_ports(urls, is_managed, ports):
+    assert ports in connectivity_advice(urls.split(), is_managed=is_managed)
 
 
 @pytest.mark.parametrize("is_own_down", [True, False])
@@ -118,22 +153,22 @@ def test_a_lost_quorum_is_blamed_on_the_own_member_only_while_that_is_down(is_ow
 def test_a_member_with_two_partners_that_the_license_lacks_gets_the_recipe(hosts, has_recipe):
     members = build_members(["a", "b", "c"])
     listed = [{"peerURLs": [f"https://{each}:2380"]} for each in hosts.split()] or None
-    assert (
-        REBUILD_MANAGED_ADVICE in explain_orphaned_member(members[0], listed, members)
-    ) is has_recipe
+    assert (REBUILD_ADVICE in explain_orphaned_member(members[0], listed, members)) is has_recipe
 
 
 @pytest.mark.parametrize(
-    "error, has_recipe",
+    "error, expected",
     [
-        ("member 13b8394a88a8bb70 has already been bootstrapped", True),
-        ("tocommit(43) is out of range [lastIndex(3)]", True),
-        ("no space left on device", False),
+        ("member 13b8394a88a8bb70 has already been bootstrapped", "Open the ports."),
+        ("tocommit(43) is out of range [lastIndex(3)]", "data is outdated"),
+        ("no space left on device", "no space left on device"),
     ],
 )
-def test_a_member_that_ends_for_lack_of_data_gets_the_recipe(error, has_recipe):
-    cause = _explain_exit(f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}')
-    assert (REBUILD_MANAGED_ADVICE in cause, error in cause) == (has_recipe, not has_recipe)
+def test_the_exit_of_one_member_does_not_call_for_a_rebuild(error, expected):
+    line = f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}'
+    cause = explain_exit(line, "Open the ports.")
+    assert expected in cause
+    assert REBUILD_ADVICE not in cause
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from palserver.triad.managed_etcd.supervisor import _rejected_peer_alerts
+from palserver.triad.managed_etcd.etcd_log import rejected_peer_alerts
 
 
 @pytest.mark.parametrize(
@@ -18,5 +18,5 @@ from palserver.triad.managed_etcd.supervisor import _rejected_peer_alerts
 )
 def test_only_another_machine_with_a_wrong_address_is_named(peer, error, named):
     entry = {"msg": "rejected connection", "remote-addr": peer, "error": error}
-    alerts = _rejected_peer_alerts("lic1", json.dumps(entry, separators=(",", ":")))
-    assert [f"connects from {named}: " in each.text for each in alerts] == [True] * bool(named)
+    alerts = rejected_peer_alerts("lic1", json.dumps(entry, separators=(",", ":")))
+    assert [f"from {named}, " in each.text for each in alerts] == [True] * bool(named)

@@ -1,0 +1,80 @@
+"""Read and rotate ``etcd.log``, and explain the errors in it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from palserver.model.addresses import is_loopback
+from palserver.model.alerts import Alert, abbreviate_names
+from palserver.triad.etcd.advice import RESTORE_HINT
+
+MAX_LOG_BYTES = 10 << 20
+MAX_TAIL_BYTES = 1 << 16
+MAX_ERROR_LENGTH = 300
+
+OUTDATED_DATA_MESSAGE = (
+    "Its data is outdated, and will be replaced once both other members are reachable. If another"
+    " machine has taken its place and you want this one back, delete the `etcd` subdirectory of its"
+    f" state directory. {RESTORE_HINT}"
+)
+
+_OUTDATED_DATA = re.compile(r"tocommit\(\d+\) is out of range|permanently removed")
+_FATAL_ERROR = re.compile(r'"level":"(?:fatal|panic)"|^panic:')
+_REJECTED_ADDRESS = re.compile(
+    r'"remote-addr":"\[?([\w.:%]+?)\]?:\d+".*(?:match any of DNSNames|certificate is valid for)'
+)
+
+
+def read_tail(path: Path, offset: int) -> str:
+    """Return the end of the log, starting no earlier than ``offset``, or "" if it is unreadable."""
+    with suppress(OSError), open(path, "rb") as file:
+        file.seek(max(offset, file.seek(0, os.SEEK_END) - MAX_TAIL_BYTES))
+        return file.read().decode(errors="replace")
+    return ""
+
+
+def rotate(path: Path) -> None:
+    """Rotate the log by copying and truncating it, because etcd keeps it open."""
+    shutil.copy(path, path.with_suffix(".log.1"))
+    os.truncate(path, 0)
+
+
+def reports_outdated_data(log_text: str) -> bool:
+    """Return whether etcd exited because its data is older than the cluster expects."""
+    return bool(_OUTDATED_DATA.search(log_text))
+
+
+def explain_exit(log_text: str, connectivity_advice: str) -> str:
+    """Explain why etcd exited. Known causes include a fix; other fatal errors are quoted."""
+    if reports_outdated_data(log_text):
+        return OUTDATED_DATA_MESSAGE
+    if "has already been bootstrapped" in log_text:
+        return (
+            "It has no data, and can only join while both other members are reachable."
+            f" {connectivity_advice} {RESTORE_HINT}"
+        )
+    for line in filter(_FATAL_ERROR.search, log_text.splitlines()):
+        with suppress(ValueError, KeyError):
+            entry = json.loads(line)
+            return f"{entry['msg']}: {entry.get('error', 'see etcd.log')}."[:MAX_ERROR_LENGTH]
+    return "See etcd.log in its state directory."
+
+
+def rejected_peer_alerts(host: str, log_text: str) -> list[Alert]:
+    """Return a warning if etcd rejected a peer whose IP address does not match its certificate."""
+    rejected = set(_REJECTED_ADDRESS.findall(log_text))
+    # A member whose host name resolves to loopback rejects itself, which is harmless.
+    addresses = sorted(address for address in rejected if not is_loopback(address))
+    if not addresses:
+        return []
+    text = (
+        f"The etcd member on {host} is rejecting connections from {abbreviate_names(addresses)},"
+        " because the source address does not match the peer's SERVER host. Make that host name"
+        " resolve to this address too, or change the source address of the peer's route."
+    )
+    return [Alert(kind="etcd", text=text)]
