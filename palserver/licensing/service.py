@@ -124,9 +124,8 @@ class LicenseService:
                 continue
             if checkout_id.startswith(QUEUED_PREFIX):
                 request = state.queue.remove(checkout_id.removeprefix(QUEUED_PREFIX))
-                queue_events += (
-                    [request_event("DEQUEUED", request, reason="SILENT")] if request else []
-                )
+                if request:  # The client stopped polling.
+                    queue_events.append(request_event("DEQUEUED", request, reason="SILENT"))
             expired_ids.append(checkout_id)
             seats += require_grant(seat).count if seat else 0
             if seats >= MAX_EXPIRY_CHECKS or len(expired_ids) >= EXPIRY_BATCH_SIZE:
@@ -140,7 +139,8 @@ class LicenseService:
     def reconfigure(self, config: NodeConfig, rules: OptionRules | None) -> None:
         """Apply a new license and options file. Current holders keep their seats."""
         state = self.state
-        state.config, state.rules = config, rules
+        state.config = config
+        state.rules = rules
         state.table.set_features(config.features)
         state.counts = None
         state.get_seat_counts()  # Start recounting under the new rules.
@@ -161,12 +161,15 @@ class LicenseService:
         state = self.state
         body: dict[str, list[object]] = {"removed": [], "borrowed": []}
         ids = []
-        for grant in map(require_grant, filter(None, map(state.table.first_seat, checkout_ids))):
+        for seat in filter(None, map(state.table.first_seat, checkout_ids)):
+            grant = require_grant(seat)
             entry = {"holder": grant.holder, "count": grant.count}
-            stays = state.is_borrowed(grant, now) and not force
             entry["borrowed"] = bool(grant.borrowed_until)
-            body["borrowed" if stays else "removed"].append(entry)
-            ids += [] if stays else [grant.id.removeprefix(SUITE_PREFIX)]
+            if state.is_borrowed(grant, now) and not force:
+                body["borrowed"].append(entry)
+            else:
+                body["removed"].append(entry)
+                ids.append(grant.id.removeprefix(SUITE_PREFIX))
         version = state.write_log.next_version
         records, events = state.release(ids, now, reason="REMOVED")
         for record in build_tombstones(state.table, ids, version, state.config.wall_epoch_s + now):

@@ -77,11 +77,9 @@ class MasterTermState:
     def next_expiry(self) -> float:
         """The time at which `LicenseService.expire` must run again. No lease expires earlier."""
         is_counting = self.counts is not None and not self.counts.is_complete
-        return (
-            self._term_started_at
-            if self._unscheduled or is_counting
-            else self.expiry_schedule.next_check_at
-        )
+        if self._unscheduled or is_counting:
+            return self._term_started_at  # In the past, so the next batch runs immediately.
+        return self.expiry_schedule.next_check_at
 
     def update_indexes(self, records: Sequence[Record]) -> None:
         """Update the sharing groups and seat counts. Call this before applying ``records``."""
@@ -163,14 +161,16 @@ class MasterTermState:
         """Reset the expiry timer of a lease or queue entry to one TTL from ``now``.
 
         For a borrowed seat, the TTL starts when the borrow period ends, because the borrower's
-        clock may be behind.
+        clock may be behind (B5).
         """
-        lent_s = grant.borrowed_until - grant.granted_at
-        # A loan ends at most its own length from now. Suppose that a loan of 3 days was granted
-        # while the server's clock was a year ahead. After the clock is corrected, the seat is kept
-        # for 3 days, and not for a year.
-        since = max(now, min(grant.borrowed_until - self.config.safe_epoch_s, now + lent_s))
-        self.expiry_schedule.set_expiry(grant.id, since + timing.with_drift_margin_s(grant.ttl_s))
+        borrow_period_s = grant.borrowed_until - grant.granted_at
+        borrow_end = grant.borrowed_until - self.config.safe_epoch_s  # Unix to monotonic time.
+        # Never wait more than one full period. Otherwise a seat borrowed while the server's clock
+        # was a year ahead would stay blocked for a year after the clock is corrected.
+        borrow_end = min(borrow_end, now + borrow_period_s)
+        ttl_start = max(now, borrow_end)  # Always `now` if the seat is not borrowed.
+        expires_at = ttl_start + timing.with_drift_margin_s(grant.ttl_s)
+        self.expiry_schedule.set_expiry(grant.id, expires_at)
 
     def is_borrowed(self, grant: SeatGrant, now: float) -> bool:
         """Whether ``grant`` is for borrowed seats that have not expired yet."""

@@ -38,10 +38,8 @@ class UsageEvent:
         """The event as a debug log line in FLEXnet's format, such as ``OUT: "CAM" ann@pc1``."""
         holder = self.holder
         count = self.checkout.count
-        user, host = (
-            escape_as_word(str(holder.get("user", ""))),
-            escape_as_word(str(holder.get("host", ""))),
-        )
+        user = escape_as_word(str(holder.get("user", "")))
+        host = escape_as_word(str(holder.get("host", "")))
         text = f'{self.kind}: "{escape_as_word(self.feature)}" {user}@{host}'
         notes = [f"({count} licenses)"] if count > 1 else []
         if self.reason:

@@ -114,40 +114,41 @@ class SeatAllocator:
         these alternatives, so try each and pick the cheapest; the first wins a tie. The result has
         an allocation for the feature, followed by one for the suite, if any.
         """
-        ways = [
+        plans = [
             self._allocate_feature_and_suite(request, suite, spans)
             for suite, spans in eligible.items()
         ]
-        if len(ways) == 1:
-            return ways[0]
-        possible = [
-            (
-                all(span.line.overlap_rank for span in spans)
-                or self._uses_non_preferred_order(way[0]),
-                sum(allocation.net_new_seats for allocation in way),
-                way,
-            )
-            for way, spans in zip(ways, eligible.values(), strict=True)
-            if isinstance(way, list)
+        if len(plans) == 1:
+            return plans[0]
+        feasible = [
+            (plan, spans)
+            for plan, spans in zip(plans, eligible.values(), strict=True)
+            if isinstance(plan, list)
         ]
-        if possible:
-            # For example, the feature by itself takes 1 seat. Through a suite it takes 2, one of
-            # the feature and one of the suite, or 1 if the user already shares a seat of the suite.
-            # In a tie, the earlier entry of ``eligible`` wins.
-            return min(possible, key=lambda each: each[:2])[2]
-        # Prefer a refusal that waiting can cure (503, 409) to a final one (403).
-        refusals = [way for way in ways if isinstance(way, ApiResponse)]
-        return max(refusals, key=lambda refusal: refusal.status)
+        if feasible:
+            cheapest, _ = min(feasible, key=lambda candidate: self._plan_cost(*candidate))
+            return cheapest
+        # Prefer a retryable error (503, 409) to a permanent one (403).
+        errors = [plan for plan in plans if isinstance(plan, ApiResponse)]
+        return max(errors, key=lambda error: error.status)
+
+    def _plan_cost(self, plan: list[SeatAllocation], spans: list[SeatSpan]) -> tuple[bool, int]:
+        """Return a sort key for choosing among alternative seat allocations; lower is better.
+
+        If several purchase orders cover the feature, plans that use only the preferred order rank
+        first. After that, the fewest new seats win: a feature alone costs 1, while using it through
+        a suite costs 2, unless the user already shares a suite seat.
+        """
+        lacks_preferred_order = all(span.line.overlap_rank for span in spans)
+        is_non_preferred = lacks_preferred_order or self._uses_non_preferred_order(plan[0])
+        return is_non_preferred, sum(allocation.net_new_seats for allocation in plan)
 
     def _uses_non_preferred_order(self, allocation: SeatAllocation) -> bool:
         """Whether the checkout or a relocated holder gets a seat from a non-preferred order."""
-        filled = [
-            *allocation.seat_indexes,
-            *(index for seat, index in allocation.relocations if seat.grant),
-        ]
-        return has_overlapping_orders(
-            lines_for_seats(self._licensed_spans(allocation.request.feature), sorted(filled))
-        )
+        relocated = [index for seat, index in allocation.relocations if seat.grant]
+        assigned = sorted([*allocation.seat_indexes, *relocated])
+        licensed = self._licensed_spans(allocation.request.feature)
+        return has_overlapping_orders(lines_for_seats(licensed, assigned))
 
     def plan_conversion(
         self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
@@ -158,42 +159,42 @@ class SeatAllocator:
         a borrow period, even if the pool is full (B7). ``eligible`` and the result are as for
         `plan`, except that None tells the caller to handle the request as a regular checkout.
         """
-        if not request.for_s:
-            usual = self.plan(request, eligible)
-            if isinstance(usual, list) and not any(
-                allocation.net_new_seats for allocation in usual
-            ):
-                return None
-        of_suite = self.table.first_seat(SUITE_PREFIX + request.replaces)
-        suite = get_feature(of_suite) if of_suite else ""
+        is_borrow = bool(request.for_s)
+        if not is_borrow:
+            regular = self.plan(request, eligible)
+            if isinstance(regular, list) and not any(part.net_new_seats for part in regular):
+                return None  # The lease can share an existing group's seats instead.
+        suite_seat = self.table.first_seat(SUITE_PREFIX + request.replaces)
+        suite = get_feature(suite_seat) if suite_seat else ""
         if suite not in eligible:
             return None
-        parts = self._split_by_pool(request, suite, eligible[suite])
-        if isinstance(parts, ApiResponse):
-            return parts
+        pool_requests = self._split_by_pool(request, suite, eligible[suite])
+        if isinstance(pool_requests, ApiResponse):
+            return pool_requests
         allocations = []
-        for (part, spans), prefix in zip(parts, ("", SUITE_PREFIX), strict=False):
-            allocation = self._convert_seats(
-                part, spans, self.table.seats_held_by(prefix + request.replaces)
-            )
+        for (pool_request, spans), prefix in zip(pool_requests, ("", SUITE_PREFIX), strict=False):
+            held = self.table.seats_held_by(prefix + request.replaces)
+            allocation = self._convert_seats(pool_request, spans, held)
             if not isinstance(allocation, SeatAllocation):
                 return allocation
             allocations.append(allocation)
-        if request.for_s and any(allocation.regrouped_members for allocation in allocations):
-            usual = self.plan(request, eligible)
-            if isinstance(usual, list) and self._compute_borrow_expiry(
-                usual
-            ) > self._compute_borrow_expiry(allocations):
-                return None
+        if is_borrow and any(allocation.regrouped_members for allocation in allocations):
+            # Leave shared seats alone if free seats can be borrowed for longer.
+            regular = self.plan(request, eligible)
+            if isinstance(regular, list):
+                regular_expiry = self._compute_borrow_expiry(regular)
+                if regular_expiry > self._compute_borrow_expiry(allocations):
+                    return None
         return allocations
 
     def _compute_borrow_expiry(self, allocations: list[SeatAllocation]) -> float:
         """Return the Unix time until which all of these seats could be borrowed."""
-        ends = []
-        for each in allocations:
-            lines = lines_for_seats(self._licensed_spans(each.request.feature), each.seat_indexes)
-            ends.append(compute_borrow_expiry(each.request, lines, self.rules, self.wall_s))
-        return min(ends)
+        expiries = []
+        for allocation in allocations:
+            request = allocation.request
+            lines = lines_for_seats(self._licensed_spans(request.feature), allocation.seat_indexes)
+            expiries.append(compute_borrow_expiry(request, lines, self.rules, self.wall_s))
+        return min(expiries)
 
     def _convert_seats(
         self, request: Checkout, spans: list[SeatSpan], held: list[SeatRecord]
@@ -234,10 +235,11 @@ class SeatAllocator:
         selection = selector.select(chain(*candidates), request.count)
         if selection is None:
             return None
+        indexes, relocations = selection
         may_share = request.may_share and not request.for_s
-        group = self._choose_group_name(request, spans, selection[0]) if may_share else ""
+        group = self._choose_group_name(request, spans, indexes) if may_share else ""
         return SeatAllocation(
-            request=request, seat_indexes=selection[0], relocations=selection[1], group=group
+            request=request, seat_indexes=indexes, relocations=relocations, group=group
         )
 
     def _fits_license_after_conversion(
@@ -281,9 +283,7 @@ class SeatAllocator:
                 return None
         licensed = self._licensed_spans(request.feature)
         held = sorted(seat.index for seat in self.table.seats_held_by(require_grant(owner).id))
-        if ineligible := [
-            index for index in held if not any(index in span.seats for span in spans)
-        ]:
+        if ineligible := [index for index in held if not _contains_seat(spans, index)]:
             current_lines = lines_for_seats(licensed, ineligible)
             spans = [
                 span
@@ -321,15 +321,17 @@ class SeatAllocator:
         A feature that is licensed through a suite (a product bundle) also consumes a seat of the
         suite. ``suite`` is "" otherwise. Return an error if the client may not use the suite.
         """
-        parts = [(request, spans)]
-        if suite:
-            whole = replace(request, id=SUITE_PREFIX + request.id, feature=suite, version="0")
-            eligible = find_eligible_seats(whole, self.config, self.rules, self.wall_s)
-            if isinstance(eligible, ApiResponse):
-                return eligible
-            sources = {span.line.source for span in spans}
-            parts.append((whole, [s for s in eligible.get("", ()) if s.line.source in sources]))
-        return parts
+        if not suite:
+            return [(request, spans)]
+        # Only the feature's version matters, and version "0" matches every line of the suite.
+        suite_request = replace(request, id=SUITE_PREFIX + request.id, feature=suite, version="0")
+        eligible = find_eligible_seats(suite_request, self.config, self.rules, self.wall_s)
+        if isinstance(eligible, ApiResponse):
+            return eligible
+        # The suite's seats must come from the same license file lines as the feature's.
+        sources = {span.line.source for span in spans}
+        suite_spans = [span for span in eligible.get("", ()) if span.line.source in sources]
+        return [(request, spans), (suite_request, suite_spans)]
 
     def _allocate_feature_and_suite(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
@@ -343,8 +345,8 @@ class SeatAllocator:
         if isinstance(pool_requests, ApiResponse):
             return pool_requests
         allocations = []
-        for part in pool_requests:
-            allocation = self._allocate_in_pool(*part)
+        for pool_request, pool_spans in pool_requests:
+            allocation = self._allocate_in_pool(pool_request, pool_spans)
             if isinstance(allocation, ApiResponse):
                 return allocation
             allocations.append(allocation)
@@ -359,8 +361,9 @@ class SeatAllocator:
         then to expand such a group, and only then take separate seats.
         """
         shareable_spans: dict[tuple[str, ...], list[SeatSpan]] = {}
-        for span in spans if request.may_share and not request.for_s else ():
-            if span.line.shared_by is not None:
+        may_share = request.may_share and not request.for_s
+        for span in spans:
+            if may_share and span.line.shared_by is not None:
                 shareable_spans.setdefault(span.line.shared_by, []).append(span)
         # MAX also limits the request itself, even if its group already holds enough seats.
         if shareable_spans and (max_error := self._check_max_rules(request, None)):
@@ -389,9 +392,8 @@ class SeatAllocator:
         if isinstance(allocation, ApiResponse):
             return group_error or allocation
         if shareable_spans:
-            return replace(
-                allocation, group=self._choose_group_name(request, spans, allocation.seat_indexes)
-            )
+            group = self._choose_group_name(request, spans, allocation.seat_indexes)
+            return replace(allocation, group=group)
         return allocation
 
     def _group_seats_suffice(
@@ -404,21 +406,21 @@ class SeatAllocator:
         first check that the license has room for another 2.0 user.
         """
         grant = require_grant(owner)
-        others = [
-            span.line for span in self._licensed_spans(request.feature) if span not in eligible
+        licensed = self._licensed_spans(request.feature)
+        ineligible_lines = [span.line for span in licensed if span not in eligible]
+        if request.id.startswith(SUITE_PREFIX) and ineligible_lines:
+            # Suite seats are stored without a version, so check their indexes instead.
+            held = self.table.seats_held_by(grant.id)
+            return sum(_contains_seat(eligible, seat.index) for seat in held) >= request.count
+        older_lines = [
+            line for line in ineligible_lines if not covers_version(line, request.version)
         ]
-        if request.id.startswith(SUITE_PREFIX) and others:
-            # The seat of a suite is recorded without a version. Only its number tells its line.
-            seats = self.table.seats_held_by(grant.id)
-            return sum(any(e.index in s.seats for s in eligible) for e in seats) >= request.count
-        # A group that runs 1.0 is counted as a user of 1.0, whichever seat it holds. `_join` must
-        # check that the license has room for one more user of 2.0.
-        too_old = [line for line in others if not covers_version(line, request.version)]
-        return request.count <= sum(
-            seats
-            for (version, _), seats in self.groups.group_usage_by_version(grant).items()
-            if not any(covers_version(line, version) for line in too_old)
-        )
+        usable_seats = 0
+        for (version, _), seats in self.groups.group_usage_by_version(grant).items():
+            runs_older_version = any(covers_version(line, version) for line in older_lines)
+            if not runs_older_version:
+                usable_seats += seats
+        return usable_seats >= request.count
 
     def _expand_group(
         self, request: Checkout, owner: SeatRecord, spans: list[SeatSpan]
@@ -434,7 +436,7 @@ class SeatAllocator:
 
         def rank(index: int) -> tuple[object, ...]:
             versions = [version_key(line.version) for line in lines_for_seats(licensed, [index])]
-            return any(index in span.seats for span in spans), versions
+            return _contains_seat(spans, index), versions
 
         held = sorted(
             (seat.index for seat in self.table.seats_held_by(grant.id)), key=rank, reverse=True
@@ -444,7 +446,7 @@ class SeatAllocator:
         # keeps its name and its members keep their stored expiry dates.
         can_rewrite = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
         members = self.groups.members(grant.group) if can_rewrite else []
-        if ineligible := sorted(index for index in to_share if not rank(index)[0]):
+        if ineligible := sorted(index for index in to_share if not _contains_seat(spans, index)):
             spans = self._filter_spans_for_group(
                 spans, lines_for_seats(licensed, ineligible), [owner, *members]
             )
@@ -473,16 +475,18 @@ class SeatAllocator:
         Their applications keep running, so the new license line must have the same VENDOR_STRING as
         the current ones. For suite seats, it must also cover the component versions in use.
         """
-        of_suite = [e for e in map(require_grant, members) if e.id.startswith(SUITE_PREFIX)]
-        return [
-            span
-            for span in spans
-            if all(line.vendor_string == span.line.vendor_string for line in current_lines)
-            and all(
-                line_covers_grant(span.line, grant, self.table, self.config.lines)
-                for grant in of_suite
+        grants = map(require_grant, members)
+        suite_grants = [grant for grant in grants if grant.id.startswith(SUITE_PREFIX)]
+
+        def is_compatible(target: PoolLine) -> bool:
+            if any(line.vendor_string != target.vendor_string for line in current_lines):
+                return False
+            return all(
+                line_covers_grant(target, grant, self.table, self.config.lines)
+                for grant in suite_grants
             )
-        ]
+
+        return [span for span in spans if is_compatible(span.line)]
 
     def _choose_group_name(
         self, request: Checkout, spans: list[SeatSpan], indexes: list[int]
@@ -517,46 +521,46 @@ class SeatAllocator:
             to_share: The group's seats that it will share. Any outside ``spans`` are exchanged.
         """
         feature = request.feature
-        counts = self.counts
         licensed = self._licensed_spans(feature)
-        added = replace(request, count=request.count - len(to_share)) if to_share else request
-        own: list[int] = []
-        if refused := self._check_usage_limits(added) or self._check_borrow_lowwater(
-            added, licensed
-        ):
-            return refused
-        if counts is not None:
-            lingering = counts.lingering_seats(feature, request.holder)
-            own = sorted(index for index in lingering if any(index in s.seats for s in spans))
-        free_seats = FreeSeatCounter(
-            self.table, self.groups, feature, licensed, counts, reusable_indexes=own
+        needed = replace(request, count=request.count - len(to_share)) if to_share else request
+        error = self._check_usage_limits(needed) or self._check_borrow_lowwater(needed, licensed)
+        if error:
+            return error
+        reusable: list[int] = []
+        if self.counts is not None:
+            lingering = self.counts.lingering_seats(feature, request.holder)
+            reusable = sorted(index for index in lingering if _contains_seat(spans, index))
+
+        counter = FreeSeatCounter(
+            self.table, self.groups, feature, licensed, self.counts, reusable_indexes=reusable
         )
-        offer = free_seats.get_availability(added)
-        if offer.allowed < added.count <= offer.free:
-            return self._seats_reserved_error(added, offer, licensed)
-        # Set seats aside for the checkouts that were queued earlier. Otherwise a newcomer would
-        # take each seat that is returned between their polls. A long queue means a full pool, in
-        # which this loop does not run.
-        is_open = offer.free > 0 and offer.allowed >= added.count
-        for other in self._queued_ahead(request) if is_open else ():
-            theirs = free_seats.get_availability(other)
-            # A queued checkout that RESERVE holds back does not block the checkouts behind it.
-            if theirs.allowed > 0 and not theirs.allowed < other.count <= theirs.free:
-                free_seats.set_aside(other, min(other.count, theirs.allowed))
-                if (offer := free_seats.get_availability(added)).allowed < added.count:
-                    break
-        is_allowed = offer.allowed >= added.count
+        available = counter.get_availability(needed)
+        if available.allowed < needed.count <= available.free:
+            return self._seats_reserved_error(needed, available, licensed)
+        # Set seats aside for checkouts queued earlier, or newcomers would take every seat freed
+        # between their polls. A long queue implies a full pool, for which this loop is skipped.
+        if available.free > 0 and available.allowed >= needed.count:
+            for queued in self._queued_ahead(request):
+                for_queued = counter.get_availability(queued)
+                blocked_by_reserve = for_queued.allowed < queued.count <= for_queued.free
+                if for_queued.allowed > 0 and not blocked_by_reserve:
+                    counter.set_aside(queued, min(queued.count, for_queued.allowed))
+                    available = counter.get_availability(needed)
+                    if available.allowed < needed.count:
+                        break
+        is_allowed = available.allowed >= needed.count
+        reserved = available.reserved_for_others
         if owner is not None:
-            free_seats.count_as_free(owner)
-            is_allowed = is_allowed and free_seats.has_seats_for_version(
-                request, offer.reserved_for_others
-            )
-        choice = self._create_selector(request, licensed, spans, [*to_share, *own], owner)
-        kept = [index for index in to_share if any(index in span.seats for span in spans)]
-        seats = chain(kept, own, choice.iter_free_seats(offer.reserved_for_others))
-        if is_allowed and (found := choice.select(seats, request.count)):
-            return SeatAllocation(request=request, seat_indexes=found[0], relocations=found[1])
-        return self._pool_full_error(request, choice)
+            counter.count_as_free(owner)
+            is_allowed = is_allowed and counter.has_seats_for_version(request, reserved)
+
+        selector = self._create_selector(request, licensed, spans, [*to_share, *reusable], owner)
+        retained = [index for index in to_share if _contains_seat(spans, index)]
+        candidates = chain(retained, reusable, selector.iter_free_seats(reserved))
+        if is_allowed and (selection := selector.select(candidates, request.count)):
+            indexes, relocations = selection
+            return SeatAllocation(request=request, seat_indexes=indexes, relocations=relocations)
+        return self._pool_full_error(request, selector)
 
     def _create_selector(
         self,
@@ -592,14 +596,14 @@ class SeatAllocator:
         qualifier = ""
         total = count_seats(selector.licensed)
         in_use = self.table.seats_in_use(feature)
-        if (eligible_total := count_seats(selector.eligible, selector.licensed)) < total:
+        eligible_total = count_seats(selector.eligible, selector.licensed)
+        if eligible_total < total:
             total = eligible_total
             qualifier = describe_seat_requirements(request)
             free = sum(self.table.count_free(feature, span.seats) for span in selector.eligible)
-            offer = FreeSeatCounter(
-                self.table, self.groups, feature, selector.licensed, None
-            ).get_availability(request)
-            in_use = total - max(0, min(free, offer.free))
+            counter = FreeSeatCounter(self.table, self.groups, feature, selector.licensed, None)
+            available = min(free, counter.get_availability(request).free)
+            in_use = total - max(0, available)
         detail = (
             f"{in_use} of {total} seats of {feature!r}{qualifier} are in use"
             f" (seats requested: {request.count}, checkouts queued: {self.queue.length(feature)})."
@@ -635,15 +639,20 @@ class SeatAllocator:
         if not self.queue.by_feature:
             return
         pool = request.feature
-        own = self._queue_order(request.id.removeprefix(SUITE_PREFIX))
+        request_order = self._queue_order(request.id.removeprefix(SUITE_PREFIX))
         for feature, entries in self.queue.by_feature.items():
             suites = [line.suite for line in self.config.lines.get(feature, ())]
-            for entry in entries.values() if feature == pool or pool in suites else ():
-                other = entry.request
-                if self._queue_order(other.id) >= own:
+            if feature != pool and pool not in suites:
+                continue
+            for entry in entries.values():
+                queued = entry.request
+                if self._queue_order(queued.id) >= request_order:
                     break
-                if not self._is_blocked_by_rules(other, suites if feature == pool else [pool]):
-                    yield other if feature == pool else replace(other, feature=pool, version="0")
+                if feature == pool:
+                    if not self._is_blocked_by_rules(queued, suites):
+                        yield queued
+                elif not self._is_blocked_by_rules(queued, [pool]):
+                    yield replace(queued, feature=pool, version="0")
 
     def _queue_order(self, checkout_id: str) -> float:
         """Return a queued checkout's sequence number, or infinity if it is not queued."""
@@ -664,7 +673,7 @@ class SeatAllocator:
         )
 
     def _check_usage_limits(self, request: Checkout) -> ApiResponse | None:
-        """Return an error if the checkout would exceed a MAX rule, or that cannot be checked yet.
+        """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.
 
         After a failover or configuration reload, the master recounts the held seats in batches.
         Until it finishes, clients must retry checkouts that depend on those counts.
@@ -685,9 +694,8 @@ class SeatAllocator:
         if self.rules is None or not request.for_s:
             return None
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
-        return check_borrow_lowwater(
-            request, total, self.table.count_borrowed(request.feature), self.rules
-        )
+        borrowed = self.table.count_borrowed(request.feature)
+        return check_borrow_lowwater(request, total, borrowed, self.rules)
 
     def _violates_max_or_reserve(self, request: Checkout) -> bool:
         """Whether the checkout would exceed a MAX rule, or would need seats reserved for others."""
@@ -698,10 +706,10 @@ class SeatAllocator:
         if self._check_max_rules(request, counts):
             return True
         licensed = self._licensed_spans(feature)
-        offer = FreeSeatCounter(
-            self.table, self.groups, feature, licensed, counts
-        ).get_availability(request)
-        return offer.allowed < request.count <= offer.free
+        counter = FreeSeatCounter(self.table, self.groups, feature, licensed, counts)
+        available = counter.get_availability(request)
+        # True if enough seats are free, but this client may not take that many.
+        return available.allowed < request.count <= available.free
 
     def _check_max_rules(
         self, request: Checkout, counts: HeldSeatCounts | None
@@ -735,3 +743,7 @@ class SeatAllocator:
             **fields,
             retry_after_s=timing.queue_poll_interval_s(self.config.ttl_s),
         )
+
+
+def _contains_seat(spans: Sequence[SeatSpan], index: int) -> bool:
+    return any(index in span.seats for span in spans)

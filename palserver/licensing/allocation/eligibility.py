@@ -61,11 +61,11 @@ def find_eligible_seats(
     total = max((count_seats(spans, licensed) for spans in by_suite.values()), default=0)
     if request.count <= min(total, MAX_SEATS_PER_CHECKOUT):
         return by_suite
-    limit = f"the pool has {total}" + describe_seat_requirements(request) * (
-        total < count_seats(licensed)
-    )
+    qualifier = describe_seat_requirements(request) if total < count_seats(licensed) else ""
     if request.count <= total or len(by_suite) > 1:
         limit = f"a single checkout is limited to {min(total, MAX_SEATS_PER_CHECKOUT)}"
+    else:
+        limit = f"the pool has {total}{qualifier}"
     detail = f"Cannot check out {request.count} seats of {feature!r}: {limit}."
     return problem_response("too-many-asked", detail, feature=feature, total=total)
 

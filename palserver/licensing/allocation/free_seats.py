@@ -66,22 +66,25 @@ class FreeSeatCounter:
         self._feature = feature
         self._groups = groups
         self._licensed = licensed
-        self._counts = counts if counts and counts.rules.reserve_rules(feature) else None
         self._total_free = count_seats(licensed) - table.seats_in_use(feature)
+
+        # Usage per RESERVE rule, if there are any, and our tentative changes to it.
+        self._counts = counts if counts and counts.rules.reserve_rules(feature) else None
         self._pending_reserved = Counter[ReserveLines]()
+
+        # Usage per version only matters if the seats are not all interchangeable.
         self._versions = {version_key(span.line.version) for span in licensed}
-        lends = {bool(span.line.max_borrow_s) for span in licensed}
-        self._is_partly_borrowable = len(lends) > 1
-        # If all lines fit everybody, the total decides.
-        is_uniform = len(self._versions) < 2 and not self._is_partly_borrowable
-        self._held_by_version = (
-            Counter[SeatRequirement]() if is_uniform else groups.pool_usage_by_version(feature)
-        )
-        for seat in filter(None, [table.get_seat(feature, index) for index in reusable_indexes]):
-            grant = require_grant(seat)
-            self._adjust_held(
-                {grant.requirement: 1}, self._matching_reserve_lines(grant.holder_with_metadata), -1
-            )
+        self._is_partly_borrowable = len({bool(span.line.max_borrow_s) for span in licensed}) > 1
+        if len(self._versions) > 1 or self._is_partly_borrowable:
+            self._held_by_version = groups.pool_usage_by_version(feature)
+        else:
+            self._held_by_version = Counter[SeatRequirement]()
+
+        for index in reusable_indexes:
+            if seat := table.get_seat(feature, index):
+                grant = require_grant(seat)
+                reserve_lines = self._matching_reserve_lines(grant.holder_with_metadata)
+                self._adjust_held({grant.requirement: 1}, reserve_lines, sign=-1)
 
     def set_aside(self, request: Checkout, seats: int) -> None:
         """Count ``seats`` more seats as held, on behalf of the queued ``request``."""
@@ -105,28 +108,31 @@ class FreeSeatCounter:
         A client may take its own reserved seats and any unreserved ones. Other users' reservations
         are assumed to need the highest version, since we cannot know what they will request.
         """
-        of_version = self._count_free_for_version(request.version)
-        counts = self._counts
+        free_for_version = self._count_free_for_version(request.version)
         free = self._count_free_given_borrowing(request)
-        if of_version is not None:
-            free = min(free, of_version)
-        if counts is None or free <= 0:
+        if free_for_version is not None:
+            free = min(free, free_for_version)
+        if self._counts is None or free <= 0:  # No reservations, or nothing to divide.
             return SeatAvailability(free, free)
-        reservations = counts.reservations(self._feature)
-        count = request.count
-        lines = self._matching_reserve_lines(request.client)
+
+        reservations = self._counts.reservations(self._feature)
+        reserve_lines = self._matching_reserve_lines(request.client)
         if len(self._versions) == 1 and not self._pending_reserved:
-            # Placing each holder on a RESERVE line takes longer with more holders. Skip that if the
-            # seats suffice however the holders are placed.
-            is_spare = free - reservations.total >= count
-            if is_spare or reservations.is_guaranteed(lines, count):
-                return SeatAvailability(free, min(free, count))
-        own, kept = reservations.preview_checkout(lines, count, self._pending_reserved)
-        highest = min(kept, counts.rules.count_reserved_for_any_version(self._feature))
-        spare = self._total_free - kept
-        if of_version is not None:
-            spare = min(spare, of_version - highest)
-        return SeatAvailability(free, min(free, max(own, spare)), highest)
+            # Fast path: skip matching holders to reservations if the request fits regardless.
+            fits_unreserved = free - reservations.total >= request.count
+            if fits_unreserved or reservations.is_guaranteed(reserve_lines, request.count):
+                return SeatAvailability(free, min(free, request.count))
+
+        reserved_for_client, still_reserved = reservations.preview_checkout(
+            reserve_lines, request.count, self._pending_reserved
+        )
+        reserved_any_version = self._counts.rules.count_reserved_for_any_version(self._feature)
+        reserved_highest_version = min(still_reserved, reserved_any_version)
+        usable = self._total_free - still_reserved
+        if free_for_version is not None:
+            usable = min(usable, free_for_version - reserved_highest_version)
+        allowed = min(free, max(reserved_for_client, usable))
+        return SeatAvailability(free, allowed, reserved_highest_version)
 
     def _count_free_for_version(self, version: str) -> int | None:
         """Count the seats available for ``version``, or return None if every seat covers it.
@@ -135,16 +141,15 @@ class FreeSeatCounter:
         For example, a pool has five 1.0 seats and two 2.0 seats. If the 2.0 seats are held by one
         user of 2.0 and one user of 1.0, one of them is still available for 2.0.
         """
-        # A pool that has only a size is for every version. Its stand-in line has no seats.
+        # A pool defined without a license file has one empty line, and covers every version.
         if not any(span.line.seats for span in self._licensed):
             return None
-        asked = version_key(version)
-        # Each licensed version below the requested one gives a count: the seats for versions above
-        # it, minus the holders who run versions above it. The smallest count decides.
-        return min(
-            (self._count_unused_above(old, old) for old in self._versions if old < asked),
-            default=None,
+        requested = version_key(version)
+        # For each older licensed version, the users above it must fit on the seats above it.
+        limits = (
+            self._count_unused_above(older, older) for older in self._versions if older < requested
         )
+        return min(limits, default=None)
 
     def _count_free_given_borrowing(self, request: Checkout) -> int:
         """Count the seats available to a checkout when only some license lines allow borrowing.
@@ -153,31 +158,32 @@ class FreeSeatCounter:
         a pool has five 1.0 seats, and two 2.0 seats that allow borrowing. Two borrowers of 1.0
         occupy both 2.0 seats, so none is available for 2.0 although five seats are free.
         """
-        if not self._is_partly_borrowable or not (
-            request.for_s or any(lent for _, lent in self._held_by_version)
-        ):
+        if not self._is_partly_borrowable:
+            return self._total_free
+        is_borrow = bool(request.for_s)
+        if not is_borrow and not any(is_borrowed for _, is_borrowed in self._held_by_version):
             return self._total_free
         lines = [span.line for span in self._licensed]
-        lending = {
-            _BELOW_ALL_VERSIONS,
-            *(version_key(line.version) for line in lines if line.max_borrow_s),
-        }
-        others = {version_key(line.version) for line in lines if not line.max_borrow_s}
-        asked = version_key(request.version)
-        found = [
-            self._count_unused_above(leases, loans)
-            for leases in others
-            for loans in lending
-            if loans < leases and asked > (loans if request.for_s else leases)
-        ]
-        # After a new license there may be more loans than seats with BORROW. These excess loans
-        # must not keep leases from the seats of the higher versions.
-        excess = (
-            0
-            if request.for_s
-            else max(0, *(-self._count_unused_above(None, loans) for loans in lending))
-        )
-        return min([self._total_free, *(seats + excess for seats in found)])
+        lease_floors = {version_key(line.version) for line in lines if not line.max_borrow_s}
+        borrow_floors = {version_key(line.version) for line in lines if line.max_borrow_s}
+        borrow_floors.add(_BELOW_ALL_VERSIONS)
+
+        # A new license may allow fewer borrowed seats than are already out. That excess must not
+        # reduce the seats available to leases.
+        excess = 0
+        if not is_borrow:
+            excess = max(0, *(-self._count_unused_above(None, floor) for floor in borrow_floors))
+
+        # Each pair of version floors is a capacity constraint: the holders above the floors must
+        # fit on the seats above them. The tightest constraint that includes this request applies.
+        requested = version_key(request.version)
+        free = self._total_free
+        for lease_floor in lease_floors:
+            for borrow_floor in borrow_floors:
+                request_floor = borrow_floor if is_borrow else lease_floor
+                if borrow_floor < lease_floor and requested > request_floor:
+                    free = min(free, self._count_unused_above(lease_floor, borrow_floor) + excess)
+        return free
 
     def _count_unused_above(
         self, lease_floor: _VersionKey | None, borrow_floor: _VersionKey
@@ -223,8 +229,6 @@ class FreeSeatCounter:
                 self._pending_reserved[reserve_lines] += sign * seats
 
     def _matching_reserve_lines(self, holder: Holder) -> ReserveLines:
-        return (
-            self._counts.rules.get_quotas(self._feature, holder).reserve_lines
-            if self._counts
-            else ()
-        )
+        if not self._counts:
+            return ()
+        return self._counts.rules.get_quotas(self._feature, holder).reserve_lines

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, islice
+from typing import NamedTuple
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.tracking.sharing import (
@@ -37,12 +38,16 @@ from palserver.model.license_lines import (
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatGrant, SeatRecord, SeatTable, require_grant
 
-SeatRelocation = tuple[SeatRecord, int]
-"""One move of a holder: the record of the seat that it leaves, and the number of its new seat.
 
-If nobody takes the seat that the holder leaves, a second `SeatRelocation` frees that seat. It consists of the
-seat's record without a grant, and the seat's own number.
-"""
+class SeatRelocation(NamedTuple):
+    """A move of the holder of ``seat`` to another seat.
+
+    If nobody takes the vacated seat, a second entry frees it. That entry has the seat's record
+    without a grant, and its unchanged index.
+    """
+
+    seat: SeatRecord
+    new_index: int
 
 
 def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) -> list[SeatSpan]:
@@ -89,15 +94,25 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
     def rank(span: SeatSpan) -> tuple[object, ...]:
         """Return a sort key that puts the seats least useful to other checkouts first."""
         line = span.line
-        lending = borrow_shortfall_s(line, request, wall_s) if request.for_s else line.max_borrow_s
-        among_rivals = lending if prefer_long_borrow else 0, bool(line.overlap_rank)
-        version = version_key(line.version)
-        # A user's programs can share an overdraft seat, but not the seat of a rival that lacks the
-        # overdraft's DUP_GROUP.
-        is_last = line.is_overdraft or bool(
-            line.overlap_rank and overdraft_sharing_rules - {line.shared_by}
+        # Borrowers want their full period, so leases should avoid lines that allow long borrows.
+        borrow_cost = (
+            borrow_shortfall_s(line, request, wall_s) if request.for_s else line.max_borrow_s
         )
-        return is_last, line.sort, among_rivals, line.is_overdraft, version, lending, line.until_s
+        is_non_preferred = bool(line.overlap_rank)  # Another purchase order takes precedence.
+        # Overdraft seats exceed the purchased count, so they come last. So do non-preferred seats
+        # that a user's applications could not share, if they could share an overdraft seat.
+        prevents_sharing = is_non_preferred and bool(overdraft_sharing_rules - {line.shared_by})
+        is_last_resort = line.is_overdraft or prevents_sharing
+        return (
+            is_last_resort,
+            line.sort,  # Explicit priority from the license file.
+            borrow_cost if prefer_long_borrow else 0,
+            is_non_preferred,
+            line.is_overdraft,
+            version_key(line.version),  # Oldest version first.
+            borrow_cost,
+            line.until_s,  # Earliest expiry first.
+        )
 
     return sorted(spans, key=rank)
 
@@ -124,9 +139,12 @@ def line_covers_grant(
     if not grant.id.startswith(SUITE_PREFIX):
         return covers_version(line, grant.version)
     component = table.first_seat(grant.id.removeprefix(SUITE_PREFIX))
-    return component is not None and any(
-        each.source == line.source and covers_version(each, require_grant(component).version)
-        for each in lines_by_feature.get(get_feature(component), ())
+    if component is None:
+        return False
+    return any(
+        component_line.source == line.source
+        and covers_version(component_line, require_grant(component).version)
+        for component_line in lines_by_feature.get(get_feature(component), ())
     )
 
 
@@ -183,20 +201,22 @@ class SeatSelector:
         feature = self.feature
         if not reserved or len({span.line.version for span in self.eligible}) == 1:
             return chain(*[table.free_indexes(feature, span.seats) for span in self.eligible])
-        spare = {}
-        others = [span for span in self.licensed if span not in self.eligible]
-        by_version = sorted([*self.eligible, *others], key=lambda s: version_key(s.line.version))
-        for span in reversed(by_version):
+        # Spread the reservations over the seat ranges, starting at the highest version.
+        ineligible = [span for span in self.licensed if span not in self.eligible]
+        spans = [*self.eligible, *ineligible]
+        spans.sort(key=lambda span: version_key(span.line.version))
+        unreserved_count = {}
+        for span in reversed(spans):
             free = table.count_free(feature, span.seats)
-            spare[span.seats], reserved = max(0, free - reserved), max(0, reserved - free)
-        first = [
-            islice(table.free_indexes(feature, s.seats), spare[s.seats]) for s in self.eligible
-        ]
-        last = [
-            islice(table.free_indexes(feature, s.seats), spare[s.seats], None)
-            for s in self.eligible
-        ]
-        return chain(*first, *last)
+            unreserved_count[span.seats] = max(0, free - reserved)
+            reserved = max(0, reserved - free)
+        unreserved_seats = []
+        reserved_seats = []
+        for span in self.eligible:
+            split = unreserved_count[span.seats]
+            unreserved_seats.append(islice(table.free_indexes(feature, span.seats), split))
+            reserved_seats.append(islice(table.free_indexes(feature, span.seats), split, None))
+        return chain(*unreserved_seats, *reserved_seats)
 
     def reusable_seats_in(self, spans: Iterable[SeatSpan]) -> list[int]:
         """Return the held seats in ``spans`` that this checkout is entitled to take over."""
@@ -215,19 +235,23 @@ class SeatSelector:
         If there are too few free ``candidates``, other holders are relocated to seats that this
         checkout cannot use, such as those for an older version. Return None if that is not enough.
         """
-        spare = self._count_overlap_capacity()
-        indexes = list(
-            islice(self._limit_to_capacity(spare, candidates) if spare else candidates, count)
-        )
-        moves: list[SeatRelocation] = []
-        if len(indexes) < count:
-            plan = _RelocationSearchState(
-                remaining_capacity=spare, vacated=set(self.reusable_indexes), assigned=set(indexes)
+        # Purchase orders that overlap share one seat limit, so a free seat may not be usable.
+        capacity = self._count_overlap_capacity()
+        if capacity:
+            candidates = self._limit_to_capacity(capacity, candidates)
+        indexes = list(islice(candidates, count))
+        relocations: list[SeatRelocation] = []
+        missing = count - len(indexes)
+        if missing > 0:
+            search = _RelocationSearchState(
+                remaining_capacity=capacity,
+                vacated=set(self.reusable_indexes),
+                assigned=set(indexes),
             )
-            for index, needed in islice(self._free_seats_by_relocation(plan), count - len(indexes)):
+            for index, moves in islice(self._free_seats_by_relocation(search), missing):
                 indexes.append(index)
-                moves += needed
-        return (sorted(indexes), moves) if len(indexes) == count else None
+                relocations += moves
+        return (sorted(indexes), relocations) if len(indexes) == count else None
 
     def _count_overlap_capacity(self) -> dict[str, int]:
         """Return how many more seats each group of overlapping purchase orders allows.
@@ -235,15 +259,14 @@ class SeatSelector:
         Such orders do not add up; the largest sets the limit. For example, orders of 10 and 2 seats
         allow 10 at a time, so with 9 in use the remaining capacity is 1.
         """
-        spare: dict[str, int] = {}
+        capacity: dict[str, int] = {}
         for span in self.licensed:
-            if rivalry := span.line.overlap_group:
-                free = self.table.count_free(self.feature, span.seats) + len(
-                    self.reusable_seats_in([span])
-                )
-                spare.setdefault(rivalry, largest_order_size(self.licensed, rivalry))
-                spare[rivalry] -= len(span.seats) - free
-        return spare
+            if group := span.line.overlap_group:
+                free = self.table.count_free(self.feature, span.seats)
+                held_by_others = len(span.seats) - free - len(self.reusable_seats_in([span]))
+                capacity.setdefault(group, largest_order_size(self.licensed, group))
+                capacity[group] -= held_by_others
+        return capacity
 
     def _limit_to_capacity(self, capacity: dict[str, int], free: Iterable[int]) -> Iterator[int]:
         """Yield the ``free`` seat indexes, skipping those that would exceed a shared seat limit.
@@ -263,14 +286,21 @@ class SeatSelector:
         self, search: _RelocationSearchState
     ) -> Iterator[tuple[int, list[SeatRelocation]]]:
         """Yield ``(seat index, required moves)`` for seats obtainable by moving other holders."""
-        for chained in self._iter_relocation_chains(self.eligible, set(self.eligible), search):
-            yield chained[0][0].index, chained
-        for span in self.eligible if search.remaining_capacity else ():
+        # First, take over held seats whose holders can move to another license line.
+        for moves in self._iter_relocation_chains(self.eligible, set(self.eligible), search):
+            vacated_seat = moves[0].seat
+            yield vacated_seat.index, moves
+        if not search.remaining_capacity:
+            return  # The pool has no shared seat limits.
+        # Then try seats that are free, but blocked by a limit that several purchase orders share.
+        # Moving one of their holders to an unrelated license line unblocks one seat.
+        for span in self.eligible:
             for index in self._iter_unassigned_seats(span, search):
-                if (moves := self._claim_capacity(span, set(self.eligible), search)) is None:
+                unblocking_moves = self._claim_capacity(span, set(self.eligible), search)
+                if unblocking_moves is None:
                     break
                 search.assigned.add(index)
-                yield index, moves
+                yield index, unblocking_moves
 
     def _iter_unassigned_seats(
         self, span: SeatSpan, search: _RelocationSearchState
@@ -292,23 +322,23 @@ class SeatSelector:
 
         Return the required moves, usually an empty list, or None if too few holders can move.
         """
-        rivalry = span.line.overlap_group
-        if not rivalry:
+        group = span.line.overlap_group
+        if not group:
             return []
-        if search.remaining_capacity[rivalry] > 0:
-            search.remaining_capacity[rivalry] -= 1
+        if search.remaining_capacity[group] > 0:
+            search.remaining_capacity[group] -= 1
             return []
-        orders = [each for each in self.licensed if each.line.overlap_group == rivalry]
-        excess = 1 - search.remaining_capacity[rivalry]
-        chains = list(
-            islice(self._iter_relocation_chains(orders, visited | set(orders), search), excess)
-        )
-        if len(chains) < excess:
+        seats_to_vacate = 1 - search.remaining_capacity[group]  # More than 1 if oversubscribed.
+        group_spans = [other for other in self.licensed if other.line.overlap_group == group]
+        candidates = self._iter_relocation_chains(group_spans, visited | set(group_spans), search)
+        move_chains = list(islice(candidates, seats_to_vacate))
+        if len(move_chains) < seats_to_vacate:
             return None
-        search.remaining_capacity[rivalry] = 0
-        # Nobody takes the seats that these holders leave, so they need records that free them.
-        vacated = [chained[0][0] for chained in chains]
-        return [*chain(*chains), *((replace(seat, grant=None), seat.index) for seat in vacated)]
+        search.remaining_capacity[group] = 0
+        # Nobody takes over the vacated seats, so they must be released explicitly.
+        vacated = [moves[0].seat for moves in move_chains]
+        releases = [SeatRelocation(replace(seat, grant=None), seat.index) for seat in vacated]
+        return [*chain(*move_chains), *releases]
 
     def _iter_relocation_chains(
         self, spans: Sequence[SeatSpan], visited: set[SeatSpan], search: _RelocationSearchState
@@ -323,29 +353,60 @@ class SeatSelector:
         1.0 on seat 1, and Bob runs 2.0 on seat 2. To vacate seat 2 for a checkout of 3.0, Bob moves
         to seat 1 and Ann to seat 0.
         """
-        others = [span for span in self.licensed if span not in visited]
-        for to in others:
-            movable = self._iter_relocatable_seats(spans, to.line, search.vacated)
-            for index, seat in zip(self._iter_unassigned_seats(to, search), movable, strict=False):
-                search.vacated.add(seat.index)
-                if (moves := self._claim_capacity(to, visited, search)) is None:
-                    search.vacated.remove(seat.index)
-                    break
-                search.assigned.add(index)
-                yield [(seat, index), *moves]
-        # A full line of a lower version can take a holder once one of its own holders has moved.
-        highest = max(version_key(span.line.version) for span in spans)
-        for to in others:
-            if to not in visited and version_key(to.line.version) < highest:
-                further = None
-                for seat in self._iter_relocatable_seats(spans, to.line, search.vacated):
-                    visited.add(to)
-                    search.vacated.add(seat.index)
-                    further = further or self._iter_relocation_chains([to], visited, search)
-                    if (chained := next(further, None)) is None:
-                        search.vacated.remove(seat.index)
-                        break
-                    yield [(seat, chained[0][0].index), *chained]
+        targets = [span for span in self.licensed if span not in visited]
+        for target in targets:
+            yield from self._move_to_free_seats(spans, target, visited, search)
+        highest_version = max(version_key(span.line.version) for span in spans)
+        for target in targets:
+            if target not in visited and version_key(target.line.version) < highest_version:
+                yield from self._move_to_held_seats(spans, target, visited, search)
+
+    def _move_to_free_seats(
+        self,
+        sources: Sequence[SeatSpan],
+        target: SeatSpan,
+        visited: set[SeatSpan],
+        search: _RelocationSearchState,
+    ) -> Iterator[list[SeatRelocation]]:
+        """Vacate seats in ``sources`` by moving their holders to free seats in ``target``.
+
+        Yield one list of moves per vacated seat, and record it in ``search`` so that no seat is
+        used twice.
+        """
+        movable_seats = self._iter_relocatable_seats(sources, target.line, search.vacated)
+        free_indexes = self._iter_unassigned_seats(target, search)
+        for index, seat in zip(free_indexes, movable_seats, strict=False):
+            search.vacated.add(seat.index)
+            # If the target shares a seat limit with other ranges, more holders may have to move.
+            extra_moves = self._claim_capacity(target, visited, search)
+            if extra_moves is None:
+                search.vacated.remove(seat.index)  # Backtrack.
+                return
+            search.assigned.add(index)
+            yield [SeatRelocation(seat, index), *extra_moves]
+
+    def _move_to_held_seats(
+        self,
+        sources: Sequence[SeatSpan],
+        target: SeatSpan,
+        visited: set[SeatSpan],
+        search: _RelocationSearchState,
+    ) -> Iterator[list[SeatRelocation]]:
+        """Vacate seats in ``sources`` by moving their holders into the full range ``target``.
+
+        Each move displaces a holder in ``target``, who is relocated recursively; ``visited``
+        prevents cycles. Yield one list of moves per vacated seat.
+        """
+        onward_chains = self._iter_relocation_chains([target], visited, search)  # Evaluated lazily.
+        for seat in self._iter_relocatable_seats(sources, target.line, search.vacated):
+            visited.add(target)
+            search.vacated.add(seat.index)
+            onward_moves = next(onward_chains, None)
+            if onward_moves is None:
+                search.vacated.remove(seat.index)  # Backtrack.
+                return
+            freed_seat = onward_moves[0].seat
+            yield [SeatRelocation(seat, freed_seat.index), *onward_moves]
 
     def _iter_relocatable_seats(
         self, spans: Sequence[SeatSpan], target: PoolLine, vacated: Collection[int]
@@ -378,36 +439,46 @@ class SeatSelector:
         ``vacated`` has the seats whose holders are already being moved.
         """
         grant = require_grant(seat)
-        is_unfit = not self._covers_grant(target, grant) or (
-            grant.borrowed_until and not target.max_borrow_s
-        )
-        if is_unfit or target.suite != get_suite(self.table, grant):
+        has_overlap = bool(line.overlap_group or target.overlap_group)
+        if not self._is_compatible(target, grant, allow_suites=has_overlap):
             return False
-        is_among_rivals = bool(line.overlap_group or target.overlap_group)
-        if (target.suite or grant.id.startswith(SUITE_PREFIX)) and not is_among_rivals:
-            return False
-        # A checkout that joins a group takes over its seats, so it must not get them a second time.
+        # The checkout already takes over the seats of the group it joins. Do not assign them twice.
         if grant.group and grant.group == self.joined_group:
             return False
-        ends = grant.borrowed_until or grant.license_expires_at
-        for sharer in map(require_grant, self.groups.members(grant.group)):
-            if target.shared_by != line.shared_by or not self._covers_grant(target, sharer):
+        same_sharing_rule = target.shared_by == line.shared_by
+        needed_until = grant.borrowed_until or grant.license_expires_at
+        for member in map(require_grant, self.groups.members(grant.group)):
+            if not same_sharing_rule or not self._covers_grant(target, member):
                 return False
-            # The sharers keep the seats when the owner's loan ends, so the line must last for them.
-            ends = ends if is_among_rivals else max(ends, sharer.license_expires_at)
+            # Members inherit the seats after the owner's borrow period, so the line must last.
+            if not has_overlap:
+                needed_until = max(needed_until, member.license_expires_at)
         if not grant.borrowed_until:
-            if grant.group != group_name_after_relocation(
-                self.feature, grant, target, self.lines[self.feature]
-            ):
-                is_small = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
-                may_regroup = is_among_rivals or (is_small and target.shared_by == line.shared_by)
+            pool_lines = self.lines[self.feature]
+            if grant.group != group_name_after_relocation(self.feature, grant, target, pool_lines):
+                fits_one_write = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
+                may_regroup = has_overlap or (fits_one_write and same_sharing_rule)
                 if not (may_regroup and self._can_rename_group(grant, target, vacated)):
                     return False
-            # The winner is used first and ends last. If its holders could not move to a line that
-            # ends earlier, users of an old version would keep the users of an upgrade out.
-            if is_among_rivals:
+            # The preferred order is used first and expires last. Unless its leases can move to a
+            # line that expires earlier, users of an old version would lock out those of an upgrade.
+            if has_overlap:
                 return True
-        return target.until_s >= min(ends, line.until_s)
+        return target.until_s >= min(needed_until, line.until_s)
+
+    def _is_compatible(self, line: PoolLine, grant: SeatGrant, *, allow_suites: bool) -> bool:
+        """Whether a license line supports a grant's version, borrowing and suite (product bundle).
+
+        Seats of suites and their components only qualify if ``allow_suites`` is set.
+        """
+        if not self._covers_grant(line, grant):
+            return False
+        if grant.borrowed_until and not line.max_borrow_s:
+            return False
+        if line.suite != get_suite(self.table, grant):
+            return False
+        involves_suite = line.suite or grant.id.startswith(SUITE_PREFIX)
+        return allow_suites or not involves_suite
 
     def _covers_grant(self, line: PoolLine, grant: SeatGrant) -> bool:
         return line_covers_grant(line, grant, self.table, self.lines)
@@ -421,23 +492,23 @@ class SeatSelector:
         name must not collide with an existing group, the checkout being allocated, or another
         holder that is being moved (from the seats in ``vacated``).
         """
-        held = self.groups.owner(owner.group)
-        if not held or held.grant != owner:
+        owner_seat = self.groups.owner(owner.group)
+        if not owner_seat or owner_seat.grant != owner:
             return False
         if owner.count > 1:
-            # Under the new name, checkouts up to the version of ``to`` can join the group. So all
-            # seats of the group must cover that version.
+            # The new name admits checkouts up to the target's version, so every seat must cover it.
             indexes = sorted(seat.index for seat in self.table.seats_held_by(owner.id))
-            lines = lines_for_seats(self.licensed, indexes)
-            if not all(
-                e.shared_by == target.shared_by and covers_version(e, target.version) for e in lines
-            ):
-                return False
-        name = group_name(self.feature, target, owner.holder)
-        moving = (self.table.get_seat(self.feature, index) for index in vacated)
-        others = (seat.grant for seat in moving if seat and seat.grant and seat.grant != owner)
-        holders = [e for e in (self.holder, *(grant.holder for grant in others)) if e is not None]
-        return not name or (
-            self.groups.owner(name) is None
-            and all(group_name(self.feature, target, holder) != name for holder in holders)
-        )
+            for line in lines_for_seats(self.licensed, indexes):
+                if line.shared_by != target.shared_by or not covers_version(line, target.version):
+                    return False
+        new_name = group_name(self.feature, target, owner.holder)
+        if not new_name:  # The target line does not share seats, so nothing can collide.
+            return True
+        if self.groups.owner(new_name) is not None:
+            return False
+        holders = [] if self.holder is None else [self.holder]
+        for index in vacated:
+            seat = self.table.get_seat(self.feature, index)
+            if seat and seat.grant and seat.grant != owner:
+                holders.append(seat.grant.holder)
+        return all(group_name(self.feature, target, holder) != new_name for holder in holders)

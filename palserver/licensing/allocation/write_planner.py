@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.allocation.allocator import SeatAllocation
+from palserver.licensing.allocation.seat_selector import SeatRelocation
 from palserver.licensing.rules.borrowing import compute_borrow_expiry
 from palserver.licensing.rules.option_rules import OptionRules
 from palserver.licensing.tracking.lingering import LINGER_PREFIX, lingering_grant
@@ -91,7 +92,8 @@ class SeatWritePlanner:
         borrowed_until = min(
             [self._compute_borrow_expiry(allocation) for allocation in allocations]
         )
-        borrowed_until = borrowed_until and max(borrowed_until, min_borrowed_until)
+        if borrowed_until:
+            borrowed_until = max(borrowed_until, min_borrowed_until)
         records: list[SeatRecord] = []
         events = []
         for allocation in allocations:
@@ -122,19 +124,15 @@ class SeatWritePlanner:
             ]
             seq = records[0].seq
             # If the previous owner is demoted to a member, its seats were already in use.
-            seats = (
-                allocation.net_new_seats
-                if all(map(is_group_member, allocation.regrouped_members))
-                else 0
-            )
+            demotes_owner = not all(map(is_group_member, allocation.regrouped_members))
+            seats = 0 if demotes_owner else allocation.net_new_seats
             events.append(seat_event("OUT", request.feature, grant, seq=seq, seats=seats))
         return records, events, line
 
     def _build_member_record(self, group: str, seat: SeatRecord, expiry_cap: float) -> SeatRecord:
         """Rewrite a checkout as a member of ``group``, capping its stored license expiry."""
-        grant = _with_group_and_expiry(
-            require_grant(seat), group, min(require_grant(seat).license_expires_at, expiry_cap)
-        )
+        grant = require_grant(seat)
+        grant = _with_group_and_expiry(grant, group, min(grant.license_expires_at, expiry_cap))
         if is_group_member(seat):
             return replace(seat, version=self.version, grant=grant)
         return self.groups.build_member_record(grant, seat.feature, self.version, seat.seq)
@@ -148,52 +146,62 @@ class SeatWritePlanner:
         its grant, so the records of such grants are rewritten even if they do not move.
         """
         feature = allocation.request.feature
-        moves = allocation.relocations
+        updated_grants = self._update_relocated_grants(
+            allocation, store_license_expiry=store_license_expiry
+        )
+        moved = {(feature, move.seat.index) for move in allocation.relocations}
+        unmoved = [
+            (seat, seat.index)
+            for checkout_id in updated_grants
+            for seat in self.table.seats_held_by(checkout_id)
+            if (seat.feature, seat.index) not in moved
+        ]
+        records = []
+        for seat, index in (*allocation.relocations, *unmoved):
+            grant = updated_grants.get(seat.grant.id, seat.grant) if seat.grant else None
+            records.append(replace(seat, index=index, version=self.version, grant=grant))
+        return records
+
+    def _update_relocated_grants(
+        self, allocation: SeatAllocation, *, store_license_expiry: bool
+    ) -> dict[str, SeatGrant]:
+        """Return updated grants, by ID, for the leases whose seats move to another license line.
+
+        A sharing group's name depends on its line, so a move can rename it for all members. A move
+        to or from an overlapping order can also bring the license expiry forward. That date must be
+        stored, or the lease could be renewed after its new line has expired.
+        """
+        feature = allocation.request.feature
         pool = self.config.lines.get(feature, ())
         spans = all_spans(pool)
-        grants: dict[str, SeatGrant] = {}
-        # Lower versions come last: a group whose seats go to several lines is named by the lowest.
-        for seat, index in sorted(
-            moves,
-            key=lambda move: version_key(lines_for_seats(spans, move[1:])[0].version),
-            reverse=True,
-        ):
+
+        def target_version(move: SeatRelocation) -> tuple[int, ...]:
+            return version_key(lines_for_seats(spans, [move.new_index])[0].version)
+
+        updated: dict[str, SeatGrant] = {}
+        # Lowest version last, because it names a group whose seats move to several lines.
+        for seat, new_index in sorted(allocation.relocations, key=target_version, reverse=True):
             grant = seat.grant
             if grant is None:
                 continue
-            is_of_order = any(
-                line.overlap_group for line in lines_for_seats(spans, sorted([seat.index, index]))
-            )
-            (line,) = lines_for_seats(spans, [index])
-            group = group_name_after_relocation(feature, grants.get(grant.id, grant), line, pool)
-            if not is_of_order and (grant.borrowed_until or group == grant.group):
+            affected_lines = lines_for_seats(spans, sorted([seat.index, new_index]))
+            has_overlap = any(line.overlap_group for line in affected_lines)
+            (target,) = lines_for_seats(spans, [new_index])
+            group = group_name_after_relocation(feature, updated.get(grant.id, grant), target, pool)
+            if not has_overlap and (grant.borrowed_until or group == grant.group):
                 continue
-            leases = [require_grant(sharer) for sharer in self.groups.members(grant.group)]
+            leases = [require_grant(member) for member in self.groups.members(grant.group)]
             if grant.borrowed_until:
-                # The group of a borrowed seat keeps its name, so that no new checkout can join it.
+                # A borrowed seat's group keeps its name, so that no new checkout can join it.
                 group = grant.group
             else:
                 leases.insert(0, grant)
-            for each in leases:
-                known = grants.get(each.id, each)
-                # A lease that moves to or from a rival order may get a line that ends earlier. With
-                # its old end date, it could be renewed after that line has ended.
-                ends = (
-                    min(known.license_expires_at, line.until_s) if store_license_expiry else NEVER
-                )
-                grants[each.id] = _with_group_and_expiry(each, group, ends)
-        vacated = {(feature, seat.index) for seat, _ in moves}
-        seats = (seat for name in grants for seat in self.table.seats_held_by(name))
-        staying = [(e, e.index) for e in seats if (e.feature, e.index) not in vacated]
-        return [
-            replace(
-                seat,
-                index=index,
-                version=self.version,
-                grant=seat.grant and grants.get(seat.grant.id, seat.grant),
-            )
-            for seat, index in (*moves, *staying)
-        ]
+            for lease in leases:
+                expiry = NEVER
+                if store_license_expiry:
+                    expiry = min(updated.get(lease.id, lease).license_expires_at, target.until_s)
+                updated[lease.id] = _with_group_and_expiry(lease, group, expiry)
+        return updated
 
     def _build_checkout_records(
         self, allocation: SeatAllocation, grant: SeatGrant, expiry_cap: float
@@ -210,10 +218,10 @@ class SeatWritePlanner:
         if owner is None:
             return [*self.table.plan_grant(grant, feature, version, seats)]
         owner_grant = require_grant(owner)
-        if allocation.released_indexes or allocation.group != owner_grant.group:
-            owner_grant = _with_group_and_expiry(
-                owner_grant, allocation.group, min(owner_grant.license_expires_at, expiry_cap)
-            )
+        group_changed = allocation.released_indexes or allocation.group != owner_grant.group
+        if group_changed:
+            expiry = min(owner_grant.license_expires_at, expiry_cap)
+            owner_grant = _with_group_and_expiry(owner_grant, allocation.group, expiry)
         if grant.count > owner_grant.count:
             # The new checkout is now the largest, so the previous owner becomes a member.
             records = [*self.table.plan_grant(grant, feature, version, seats)]
@@ -222,7 +230,7 @@ class SeatWritePlanner:
             )
         else:
             records = [self.groups.build_member_record(grant, feature, version, self.table.seq + 1)]
-            if owner_grant is not owner.grant:
+            if group_changed:
                 records += [
                     replace(owner, index=index, version=version, grant=owner_grant)
                     for index in seats
@@ -240,12 +248,9 @@ class SeatWritePlanner:
 
     def _resulting_seat_indexes(self, allocation: SeatAllocation) -> list[int]:
         """Return the seats that the checkout's group retains, followed by the newly taken ones."""
-        kept = [
-            index
-            for index in self._held_seat_indexes(allocation.group_owner)
-            if index not in allocation.released_indexes
-        ]
-        return kept + allocation.seat_indexes
+        held = self._held_seat_indexes(allocation.group_owner)
+        retained = [index for index in held if index not in allocation.released_indexes]
+        return retained + allocation.seat_indexes
 
     def _compute_borrow_expiry(self, allocation: SeatAllocation) -> float:
         request = allocation.request
@@ -289,7 +294,8 @@ class SeatWritePlanner:
             linger_s = self.rules.linger_s(seat.feature) if self.rules and not reason else 0.0
             lingering = lingering_grant(grant, linger_s) if linger_s else None
             # Transferred seats are not freed. The transfer's last record is not a seat.
-            freed = self.table.plan_release(grant.id, self.version, lingering)[len(transfer[:-1]) :]
+            transferred_count = len(transfer[:-1])
+            freed = self.table.plan_release(grant.id, self.version, lingering)[transferred_count:]
             records += transfer + freed
             if not _is_internal(grant):
                 feature = get_feature(seat)
@@ -329,11 +335,9 @@ class SeatWritePlanner:
         return max([span.line for span in valid] or lines, key=_until_s)
 
     def _held_seat_indexes(self, record: SeatRecord | None) -> list[int]:
-        return (
-            [seat.index for seat in self.table.seats_held_by(require_grant(record).id)]
-            if record
-            else []
-        )
+        if not record:
+            return []
+        return [seat.index for seat in self.table.seats_held_by(require_grant(record).id)]
 
 
 def _with_group_and_expiry(grant: SeatGrant, group: str, license_expiry: float) -> SeatGrant:

@@ -26,26 +26,34 @@ def find_single_family_rules(
     """
     if options is None:
         return {}
-    groups = [each for each in options.groups if each.kind == "HOST_GROUP"]
-    of_group = {each.name: _address_families(each.members) for each in groups}
+    rules_by_feature = _index_address_rules(options)
+    line_numbers = defaultdict[Family, set[int]](set)
+    for feature, lines in pools.items():
+        # A rule can apply to all features (None), this feature, or a package that contains it.
+        scopes = {None, feature, *(line.package for line in lines if not line.suite)}
+        rules = [rule for scope in scopes for rule in rules_by_feature.get(scope, ())]
+        covered = {(keyword, family) for keyword, family, _ in rules}
+        for keyword, family, line_number in rules:
+            if (keyword, _other_family(family)) not in covered:
+                line_numbers[family].add(line_number)
+    return {family: sorted(numbers) for family, numbers in sorted(line_numbers.items())}
+
+
+def _index_address_rules(options: OptionsFile) -> dict[str | None, list[tuple[str, Family, int]]]:
+    """Group the rules that match IP addresses by feature, as ``(keyword, family, line number)``."""
+    host_groups = [group for group in options.groups if group.kind == "HOST_GROUP"]
+    group_families = {group.name: _address_families(group.members) for group in host_groups}
     by_feature = defaultdict[str | None, list[tuple[str, Family, int]]](list)
     for rule in options.rules:
         if rule.type in ADDRESS_TYPES and rule.name:
-            is_group = rule.type == "HOST_GROUP"
-            for family in (
-                of_group.get(rule.name, ()) if is_group else _address_families([rule.name])
-            ):
-                keyword = rule.keyword.removesuffix("ALL")
+            if rule.type == "HOST_GROUP":
+                families = group_families.get(rule.name, set())
+            else:
+                families = _address_families([rule.name])
+            keyword = rule.keyword.removesuffix("ALL")  # Treat EXCLUDEALL like EXCLUDE.
+            for family in families:
                 by_feature[rule.feature].append((keyword, family, rule.line))
-    found = defaultdict[Family, set[int]](set)
-    for feature, lines in pools.items():
-        scopes = {None, feature, *(line.package for line in lines if not line.suite)}
-        rules = [each for scope in scopes for each in by_feature.get(scope, ())]
-        named = {(keyword, family) for keyword, family, _ in rules}
-        for keyword, family, number in rules:
-            if (keyword, _other_family(family)) not in named:
-                found[family].add(number)
-    return {family: sorted(numbers) for family, numbers in sorted(found.items())}
+    return by_feature
 
 
 def address_family_alerts(
@@ -55,13 +63,14 @@ def address_family_alerts(
 
     ``rule_lines`` has the line numbers of those rules in the options file, by address family.
     """
-    if "::" not in listen_addresses and len({":" in address for address in listen_addresses}) < 2:
+    families = {"IPv6" if ":" in address else "IPv4" for address in listen_addresses}
+    is_dual_stack = "::" in listen_addresses or len(families) > 1
+    if not is_dual_stack:
         return
     for family, numbers in rule_lines.items():
         other = _other_family(family)
-        lines = (
-            f"line{'s' if len(numbers) > 1 else ''} {abbreviate_names([str(n) for n in numbers])}"
-        )
+        noun = "lines" if len(numbers) > 1 else "line"
+        lines = f"{noun} {abbreviate_names([str(number) for number in numbers])}"
         text = (
             f"Some rules in the options file list only {family} addresses ({lines}), but the server"
             f" also listens on {other}. These rules do not match clients that connect over {other}."

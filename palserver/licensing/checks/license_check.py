@@ -108,8 +108,9 @@ def _is_valid_signature(sign_value: str, payload: bytes) -> bool:
     parts = parse_sign_value(sign_value)
     if parts is None:
         return False
+    public_key, signature = parts
     try:
-        Ed25519PublicKey.from_public_bytes(parts[0]).verify(parts[1], payload)
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, payload)
     # ValueError means that the public key is malformed.
     except (InvalidSignature, ValueError):
         return False

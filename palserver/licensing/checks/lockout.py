@@ -49,25 +49,26 @@ def find_locked_out_features(
     if options is None:
         return {}
     rules = build_option_rules(options, pools)
-    closed = {}
-    groups = {(each.kind, each.name): each.members for each in reversed(options.groups)}
-    admitting = defaultdict[str | None, list[OptionRule]](list)
+    groups = {(group.kind, group.name): group.members for group in reversed(options.groups)}
+    allow_rules = defaultdict[str | None, list[OptionRule]](list)
     for rule in options.enforced_rules:
         if rule.keyword in _ALLOW_KEYWORDS:
-            admitting[rule.feature].append(rule)
+            allow_rules[rule.feature].append(rule)
+    locked_out = {}
     for feature, lines in pools.items():
         seats = count_seats(all_spans(lines))
-        if not (cause := _explain_denial(rules, feature, seats, _UNLISTED_CLIENTS[0])):
+        reason = _explain_denial(rules, feature, seats, _UNLISTED_CLIENTS[0])
+        if not reason:
             continue
+        # A rule can apply to all features (None), this feature, or a package that contains it.
         scopes = {None, feature, *(line.package for line in lines)}
-        clients = _build_sample_clients(
-            _iter_client_values((r for s in scopes for r in admitting[s]), groups)
-        )
-        if all(_is_excluded(rules, feature, each) for each in _UNLISTED_CLIENTS) or (
-            clients and all(_explain_denial(rules, feature, seats, each) for each in clients)
-        ):
-            closed[feature] = cause
-    return closed
+        feature_rules = (rule for scope in scopes for rule in allow_rules[scope])
+        samples = _build_sample_clients(_iter_client_values(feature_rules, groups))
+        excludes_all = all(_is_excluded(rules, feature, client) for client in _UNLISTED_CLIENTS)
+        sample_denials = (_explain_denial(rules, feature, seats, client) for client in samples)
+        if excludes_all or (samples and all(sample_denials)):
+            locked_out[feature] = reason
+    return locked_out
 
 
 def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:
@@ -80,8 +81,10 @@ def _explain_denial(rules: OptionRules, feature: str, seats: int, client: Holder
     if error := rules.check_access(feature, client):
         return str(error.body["detail"])
     quotas = rules.get_quotas(feature, client)
-    if limit := next((each for each in quotas.limits if not each.seats), None):
-        return f"Line {limit.line} of the options file sets MAX to 0."
+    for limit in quotas.limits:
+        if not limit.seats:
+            return f"Line {limit.line} of the options file sets MAX to 0."
+    # A client without a reservation gets nothing if every seat is reserved.
     if not quotas.reserve_lines and rules.count_reserved_for_any_version(feature) >= seats > 0:
         return f"The options file reserves all seats (line {rules.reserve_rules(feature)[0].line})."
     return ""
@@ -95,13 +98,18 @@ def _iter_client_values(
     Groups are expanded to their members, and names that could never match a client are skipped.
     """
     for rule in rules:
-        kind = rule.type or ""
+        rule_type = rule.type or ""
         name = rule.name or ""
-        plain = {"GROUP": "USER", "HOST_GROUP": "HOST"}.get(kind, kind)
-        for each in (name,) if kind == plain else groups.get((kind, name), ()):
-            if plain in _CLIENT_FIELD_BY_RULE_TYPE and not can_never_match(plain, each):
-                is_address = plain == "HOST" and is_like_address(each)
-                yield ADDRESS_KEY if is_address else _CLIENT_FIELD_BY_RULE_TYPE[plain], each
+        value_type = {"GROUP": "USER", "HOST_GROUP": "HOST"}.get(rule_type, rule_type)
+        is_group = value_type != rule_type
+        values = groups.get((rule_type, name), ()) if is_group else (name,)
+        for value in values:
+            if value_type not in _CLIENT_FIELD_BY_RULE_TYPE or can_never_match(value_type, value):
+                continue
+            if value_type == "HOST" and is_like_address(value):
+                yield ADDRESS_KEY, value
+            else:
+                yield _CLIENT_FIELD_BY_RULE_TYPE[value_type], value
 
 
 def _build_sample_clients(field_values: Iterable[tuple[str, str]]) -> list[Holder]:

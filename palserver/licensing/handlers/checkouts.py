@@ -39,19 +39,19 @@ class CheckoutHandler:
         A retry gets its original grant, and an ID that was checked in or removed is rejected.
         """
         state = self._state
-        # A checkout can arrive after its own return. If it were granted, its seats would stay taken
-        # for a ttl by a client that no longer wants them.
-        dead = state.table.first_seat(REMOVED_PREFIX + request.id) or state.table.get_tombstone(
-            request.id
-        )
-        if dead is not None:
-            how = (
-                "returned or given up; use a new id"
-                if isinstance(dead, CheckoutTombstone)
-                else "removed by the administrator"
+        # A checkout can arrive after its own check-in. Granting it would tie up seats for a full
+        # TTL, for a client that no longer wants them.
+        removal = state.table.first_seat(REMOVED_PREFIX + request.id)
+        tombstone = removal or state.table.get_tombstone(request.id)
+        if tombstone is not None:
+            if removal:
+                detail = "This checkout was removed by the administrator."
+            else:
+                detail = "This checkout was already checked in or canceled. Use a new ID."
+            return RequestDecision(
+                response=problem_response("id-returned", detail),
+                required_write=state.get_write_number(tombstone),
             )
-            reply = problem_response("id-returned", f"This checkout was {how}.")
-            return RequestDecision(response=reply, required_write=state.get_write_number(dead))
         held = state.table.first_seat(request.id)
         if held is not None:
             return self._handle_retry(request, held, waited_s, now)
@@ -65,12 +65,10 @@ class CheckoutHandler:
             is_denied = request.queue and any(event.kind == "DENIED" for event in plan.usage_events)
             # A denied client never cancels its queue entry, which would block those behind it.
             queue_records, queue_events = state.leave_queue(request.id) if is_denied else ((), ())
-            return (
-                state.build_decision(
-                    plan.response, queue_records, (*queue_events, *plan.usage_events)
-                )
-                if queue_records
-                else plan
+            if not queue_records:
+                return plan
+            return state.build_decision(
+                plan.response, queue_records, (*queue_events, *plan.usage_events)
             )
         allocations, replaced_id = plan
         queue_records, queue_events = state.leave_queue(request.id)
@@ -225,7 +223,9 @@ class CheckoutHandler:
             new_records = (record,)
         state.extend_lease(require_grant(record), now)
         position = state.queue.position(request)
-        cause = error.body["type"]
+        events: tuple[UsageEvent, ...] = ()
+        if new_records:
+            events = (request_event("QUEUED", request, position=position, type=error.body["type"]),)
         body = {
             "id": request.id,
             "position": position,
@@ -236,9 +236,7 @@ class CheckoutHandler:
             response=ApiResponse(status=202, body=body),
             required_write=state.get_write_number(record),
             records=new_records,
-            usage_events=(request_event("QUEUED", request, position=position, type=cause),)
-            if new_records
-            else (),
+            usage_events=events,
         )
 
 

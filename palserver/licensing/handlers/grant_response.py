@@ -31,15 +31,12 @@ def build_grant_body(
     body = _build_lease_fields(seat, line, waited_s)
     wall_s = state.config.wall_epoch_s + now
     body["borrow_limit_s"] = borrow_limit_s(request, state.config, state.rules, wall_s)
-    if request.for_s:
+    is_borrow = bool(request.for_s)
+    if is_borrow:
         body["shared_by"] = borrow_sharing_fields(request, line, state.config)
     if request.replaces and not state.table.first_seat(request.replaces):
-        body["replaced"] = request.replaces
-    if (
-        state.rules
-        and not request.for_s
-        and (idle_s := state.rules.idle_timeout_s(request.feature))
-    ):
+        body["replaced"] = request.replaces  # Confirm that the old checkout is gone.
+    if state.rules and not is_borrow and (idle_s := state.rules.idle_timeout_s(request.feature)):
         body["idle_s"] = idle_s
     return body
 

@@ -33,12 +33,15 @@ def build_ttl_extensions(
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0
-    for grant in map(require_grant, filter(None, map(table.first_seat, ids))):
+    for seat in filter(None, map(table.first_seat, ids)):
+        grant = require_grant(seat)
         # A TTL below the default must be the client's choice, so keep it. This also covers leases
         # from release 0.3.0, which did not store the requested TTL.
         if grant.borrowed_until or not default_ttl_s <= grant.ttl_s < extended_ttl_s:
             continue
-        if (ttl_s := min(extended_ttl_s, grant.requested_ttl_s)) > grant.ttl_s:
+        ttl_s = min(extended_ttl_s, grant.requested_ttl_s)
+        if ttl_s > grant.ttl_s:
+            # Hand the same seats over to a copy of the grant that has the new TTL.
             records[grant.id] = table.plan_release(grant.id, version, replace(grant, ttl_s=ttl_s))
             seats += grant.count
         if len(records) >= MAX_EXTENSIONS_PER_REQUEST or seats >= MAX_SEATS_PER_CHECKOUT:

@@ -94,7 +94,8 @@ class UsageReportBuilder:
             if section:
                 pool[section].append(entry)
             # A pool's header also counts toward the page size, but only when paginating.
-            budget -= 1 if section or after is not None else 0
+            if section or after is not None:
+                budget -= 1
         return {"features": list(pools.values()), **pagination}
 
     def _iter_entries(
@@ -106,23 +107,26 @@ class UsageReportBuilder:
         an empty section), then its held seats, then its queue. A multi-seat checkout is listed only
         once, so ``entry`` is None for its other seats.
         """
-        first = 0
+        block_start = 0
         for feature in self._list_features():
-            begin = max(after - first, 0)
-            if begin == 0:
-                yield first, feature, "", {}
-            if begin < POSITIONS_PER_FEATURE:
-                for seat in self.table.held_seats(feature, begin):
-                    if known := self.entry_cache.get(id(seat)):
-                        yield first + seat.index, feature, "holders", known[1]
+            block_end = block_start + POSITIONS_PER_FEATURE
+            start_index = max(after - block_start, 0)
+            if start_index == 0:
+                yield block_start, feature, "", {}
+            if after < block_end:
+                for seat in self.table.held_seats(feature, start_index):
+                    cursor = block_start + seat.index
+                    if cached := self.entry_cache.get(id(seat)):
+                        _, entry = cached
+                        yield cursor, feature, "holders", entry
                     else:
-                        yield first + seat.index, feature, *self._describe_seat(seat, now)
+                        yield cursor, feature, *self._describe_seat(seat, now)
                 for request in self.queue.peek(feature, MAX_PAGE_ENTRIES):
-                    place = self.table.first_seat(QUEUED_PREFIX + request.id)
-                    if place is not None and place.grant is not None:
-                        entry = self._build_entry(request.id, request, place.grant.granted_at)
-                        yield first + POSITIONS_PER_FEATURE, feature, "queue", entry
-            first += POSITIONS_PER_FEATURE
+                    record = self.table.first_seat(QUEUED_PREFIX + request.id)
+                    if record is not None and record.grant is not None:
+                        entry = self._build_entry(request.id, request, record.grant.granted_at)
+                        yield block_end, feature, "queue", entry
+            block_start = block_end
 
     def _describe_seat(
         self, seat: SeatRecord, now: float
@@ -133,25 +137,23 @@ class UsageReportBuilder:
         A checkout is listed only under its first seat, so the entry is None for its other seats.
         """
         grant = seat.grant
-        # A checkout is listed once, under its first seat.
         if grant is None or self.table.first_seat(grant.id) is not seat:
             return "holders", None
         entry = self._build_entry(grant.id.removeprefix(LINGER_PREFIX), grant, grant.granted_at)
         if grant.borrowed_until:
-            # As lmstat reports it: the seat lingers at the server.
-            left_s = grant.borrowed_until - self.config.wall_epoch_s - now
-            until = {**entry, "borrowed_until": format_utc(grant.borrowed_until)}
-            return "lingering", until | _linger_fields(
-                left_s, grant.borrowed_until - grant.granted_at
-            )
-        if not grant.id.startswith(LINGER_PREFIX):
-            if len(self.entry_cache) >= MAX_CACHED_ENTRIES:
-                self.entry_cache.clear()
-            self.entry_cache[id(seat)] = seat, entry
-            return "holders", entry
-        total_s = timing.with_drift_margin_s(grant.ttl_s)
-        end = self.expiry_schedule.get_expiry(grant.id, default=now + total_s)
-        return "lingering", {**entry, **_linger_fields(end - now, total_s)}
+            remaining_s = grant.borrowed_until - self.config.wall_epoch_s - now
+            total_s = grant.borrowed_until - grant.granted_at
+            entry["borrowed_until"] = format_utc(grant.borrowed_until)
+            return "lingering", entry | _linger_fields(remaining_s, total_s)
+        if grant.id.startswith(LINGER_PREFIX):
+            total_s = timing.with_drift_margin_s(grant.ttl_s)
+            expires_at = self.expiry_schedule.get_expiry(grant.id, default=now + total_s)
+            return "lingering", entry | _linger_fields(expires_at - now, total_s)
+        # A regular entry has no countdown, so it can be cached. Storing the seat pins its id().
+        if len(self.entry_cache) >= MAX_CACHED_ENTRIES:
+            self.entry_cache.clear()
+        self.entry_cache[id(seat)] = seat, entry
+        return "holders", entry
 
     def _build_entry(
         self, grant_id: str, checkout: Checkout | SeatGrant, since_s: float

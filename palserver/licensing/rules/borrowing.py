@@ -31,17 +31,20 @@ def check_borrow_allowed(
 ) -> ApiResponse | None:
     """Return an error if the server, options file or license forbids this client to borrow."""
     feature = request.feature
-    lines = config.lines.get(request.feature, ())
     if config.borrowing_disabled_reason:
         return problem_response("not-borrowable", config.borrowing_disabled_reason, feature=feature)
-    refused = rules.check_borrow_access(feature, request.client) if rules else None
-    if refused is None and rules and not rules.max_borrow_s(feature):
-        detail = f"The options file allows no time for {feature!r} (MAX_BORROW_HOURS)."
-        refused = problem_response("not-borrowable", detail, feature=feature)
-    if refused is not None or not lines or any(line.max_borrow_s for line in lines):
-        return refused
-    detail = f"No license line of {feature!r} has the keyword BORROW."
-    return problem_response("not-borrowable", detail, feature=feature)
+    if rules:
+        error = rules.check_borrow_access(feature, request.client)
+        if error is not None:
+            return error
+        if not rules.max_borrow_s(feature):
+            detail = f"The options file disables borrowing for {feature!r} (MAX_BORROW_HOURS is 0)."
+            return problem_response("not-borrowable", detail, feature=feature)
+    lines = config.lines.get(feature, ())
+    if lines and not any(line.max_borrow_s for line in lines):
+        detail = f"The license for {feature!r} does not allow borrowing (no BORROW keyword)."
+        return problem_response("not-borrowable", detail, feature=feature)
+    return None
 
 
 def compute_borrow_expiry(
@@ -74,11 +77,10 @@ def borrow_limit_s(
         if line.max_borrow_s and line.is_valid_at(wall_s) and covers_version(line, request.version)
     ]
     license_limit_s = max(line_limits, default=0.0) if lines else DEFAULT_BORROW_S
-    if not license_limit_s or check_borrow_allowed(request, config, rules):
+    if not license_limit_s or check_borrow_allowed(request, config, rules) is not None:
         return 0.0
-    return min(
-        license_limit_s, rules.max_borrow_s(request.feature) if rules else NEVER, MAX_BORROW_S
-    )
+    options_limit_s = rules.max_borrow_s(request.feature) if rules else NEVER
+    return min(license_limit_s, options_limit_s, MAX_BORROW_S)
 
 
 def borrow_sharing_fields(
@@ -105,11 +107,12 @@ def can_take_over(request: Checkout, held: SeatGrant) -> bool:
     A lease can only be converted to a borrow, by the same holder. A borrow can be extended, or
     converted back to a lease of some or all of its seats.
     """
+    wants_to_borrow = bool(request.for_s)
     if not held.borrowed_until:
-        return bool(request.for_s) and (held.count, held.holder) == (request.count, request.holder)
-    # A loan outlasts the process that asked for it, and its lease may need only some of its seats.
-    is_enough = held.count == request.count if request.for_s else held.count >= request.count
-    return is_enough and is_same_user_and_host(request, held)
+        return wants_to_borrow and (held.count, held.holder) == (request.count, request.holder)
+    count_fits = held.count == request.count if wants_to_borrow else held.count >= request.count
+    # A borrowed seat outlives the process that requested it, so only compare the user and host.
+    return count_fits and is_same_user_and_host(request, held)
 
 
 def is_same_user_and_host(request: Checkout, held: SeatGrant) -> bool:
@@ -125,11 +128,11 @@ def check_borrow_lowwater(
     For example, with a ``total`` of 10 seats and a low-water mark of 3, at most 7 can be borrowed.
     """
     rule = rules.borrow_lowwater(request.feature)
-    if rule is None or not (kept := rule.count) or borrowed + request.count <= total - kept:
+    if rule is None or not rule.count or borrowed + request.count <= total - rule.count:
         return None
     detail = (
-        f"{kept} of {total} seats of {request.feature!r} may not be borrowed (BORROW_LOWWATER,"
-        f" line {rule.line} of the options file); {borrowed} are borrowed,"
-        f" {request.count} more were requested."
+        f"{rule.count} of {total} seats of {request.feature!r} are reserved for online use by"
+        f" BORROW_LOWWATER on line {rule.line} of the options file"
+        f" ({borrowed} already borrowed, {request.count} more requested)."
     )
     return problem_response("borrow-lowwater", detail, feature=request.feature, total=total)

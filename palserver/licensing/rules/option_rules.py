@@ -60,13 +60,16 @@ def build_option_rules(
     options: OptionsFile, lines: Mapping[str, Sequence[PoolLine]]
 ) -> OptionRules:
     """Index an options file's rules, resolving versions and packages against the license lines."""
-    return OptionRules(
-        options,
-        {name: _versions_for_rules(pool) for name, pool in lines.items()},
-        # The rules of a suite apply to the seats that its components take of it.
-        {name: {line.package for line in pool if not line.suite} for name, pool in lines.items()},
-        {name: {line.suite for line in pool if line.suite} for name, pool in lines.items()},
-    )
+    versions = {}
+    packages = {}
+    suites = {}
+    for feature, pool in lines.items():
+        versions[feature] = _versions_for_rules(pool)
+        # A suite is a package with seats of its own. Its rules apply to those seats, whereas a
+        # plain package's rules apply to each feature in it.
+        packages[feature] = {line.package for line in pool if not line.suite}
+        suites[feature] = {line.suite for line in pool if line.suite}
+    return OptionRules(options, versions, packages, suites)
 
 
 def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
@@ -75,9 +78,8 @@ def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
     Such a rule applies to the whole pool. Non-preferred overlapping orders are omitted, so that a
     rule for one of their versions cannot restrict the users of the preferred order.
     """
-    return {line.version for line in pool if not line.overlap_rank} or {
-        line.version for line in pool
-    }
+    preferred_versions = {line.version for line in pool if not line.overlap_rank}
+    return preferred_versions or {line.version for line in pool}
 
 
 class OptionRules:
@@ -115,7 +117,8 @@ class OptionRules:
                 key = rule.feature, rule.keyword, (rule.type, rule.name)
                 self._by_target.setdefault(key, []).append(rule)
         groups = [(group.kind, group.name) for group in options.groups if self._default_max_rules]
-        self._matcher = make_matcher(options, [*(key[2] for key in self._by_target), *groups])
+        targets = [target for _, _, target in self._by_target]  # Such as ("USER", "ann").
+        self._matcher = make_matcher(options, [*targets, *groups])
         # Whether any rule depends on current usage.
         self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
         self._cached_targets = lru_cache(maxsize=10_000)(self._find_targets)
@@ -142,14 +145,13 @@ class OptionRules:
         if not (deny_rules or allow_rules):
             return None
         targets = self._cached_targets(*map(holder.get, _CLIENT_FIELDS))
-        if rule := min(
-            self._matching_rules(feature, exclude, targets), key=_line_number, default=None
-        ):
+        exclusions = self._matching_rules(feature, exclude, targets)
+        if rule := min(exclusions, key=_line_number, default=None):
             detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
             return problem_response("excluded", detail, feature=feature)
         if allow_rules and not any(self._matching_rules(feature, include, targets)):
             lines = ", ".join(str(rule.line) for rule in allow_rules[:10])
-            detail = f"This client matches no INCLUDE rule in the options file (line {lines})."
+            detail = f"This client is not on the include list in the options file (line {lines})."
             return problem_response("not-included", detail, feature=feature)
         return None
 
@@ -196,37 +198,42 @@ class OptionRules:
 
     def _find_targets(self, *client_fields: object) -> Collection[RuleTarget]:
         """Return the rule targets, such as ``("GROUP", "staff")``, that match a client."""
-        return tuple(
-            self._matcher.find(
-                _normalize_client(dict(zip(_CLIENT_FIELDS, client_fields, strict=True)))
-            )
-        )
+        client = dict(zip(_CLIENT_FIELDS, client_fields, strict=True))
+        return tuple(self._matcher.find(_normalize_client(client)))
 
     def _find_quotas(self, feature: str, *client_fields: object) -> HolderQuotas:
         """Compute `get_quotas` from a client's user, host, display and address, uncached."""
         targets = self._cached_targets(*client_fields)
-        for_each = [
-            r
-            for name in self._scopes(feature, "MAX")
-            for r in self._default_max_rules.get(name, ())
-        ]
+        limits = self._find_max_limits(feature, str(client_fields[0]), targets)
+        reserve_rules = self._matching_rules(feature, ["RESERVE"], targets)
+        return HolderQuotas(tuple(limits), tuple(sorted(map(_line_number, reserve_rules))))
+
+    def _find_max_limits(
+        self, feature: str, user: str, targets: Collection[RuleTarget]
+    ) -> list[MaxSeatLimit]:
+        """Return the seat quotas (MAX rules) for a client that matches ``targets``, in file order.
+
+        A rule for a specific user or group overrides later defaults for ALL_USERS or ALL_GROUPS.
+        For example, ``MAX 5 DRAW USER ann`` followed by ``MAX 2 DRAW USER ALL_USERS`` allows Ann 5
+        seats. In the opposite order, both rules apply and she gets 2.
+        """
+        rules = list(self._matching_rules(feature, ["MAX"], targets))
+        for scope in self._scopes(feature, "MAX"):
+            rules += self._default_max_rules.get(scope, ())
         limits = []
-        # A MAX for a user or a group takes the place of a later one for all of them.
-        limited: set[RuleTarget] = set()
-        for rule in sorted(
-            [*self._matching_rules(feature, ["MAX"], targets), *for_each], key=_line_number
-        ):
-            kind = rule.type or ""
-            names = [rule.name or ""]
-            if not rule.limits_each:
-                limited.add((kind, str(client_fields[0]) if kind == "USER" else names[0]))
+        overridden: set[RuleTarget] = set()
+        for rule in sorted(rules, key=_line_number):
+            rule_type = rule.type or ""
+            if rule.limits_each:  # A default, which applies to each user or group separately.
+                groups = sorted(name for target_type, name in targets if target_type == "GROUP")
+                candidates = groups if rule_type == "GROUP" else [user]
+                names = [name for name in candidates if (rule_type, name) not in overridden]
             else:
-                groups = sorted(name for other, name in targets if other == "GROUP")
-                own = groups if kind == "GROUP" else [str(client_fields[0])]
-                names = [name for name in own if (kind, name) not in limited]
-            limits += [MaxSeatLimit(rule.line, kind, name, rule.count or 0) for name in names]
-        reserves = sorted(map(_line_number, self._matching_rules(feature, ["RESERVE"], targets)))
-        return HolderQuotas(tuple(limits), tuple(reserves))
+                rule_name = rule.name or ""
+                overridden.add((rule_type, user if rule_type == "USER" else rule_name))
+                names = [rule_name]
+            limits += [MaxSeatLimit(rule.line, rule_type, name, rule.count or 0) for name in names]
+        return limits
 
     def linger_s(self, feature: str) -> float:
         """Return how many seconds a seat stays reserved for its holder after check-in (LINGER)."""

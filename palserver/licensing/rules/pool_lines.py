@@ -51,23 +51,21 @@ def build_pool_lines(
     # Parse a package's line only once for all of its components.
     parsed: dict[tuple[int, bool], PoolLine] = {}
     for entitlement in iter_entitlements(license_file):
-        if entitlement.line.line in ignored:
+        line_number = entitlement.line.line
+        if line_number in ignored:
             continue
         # A line with AUTH= is served by the common vendor daemon.
-        daemon = (
-            entitlement.line.vendor if entitlement.line.vendor in vendors else next(iter(vendors))
-        )
-        key = entitlement.line.line, entitlement.package is None
+        vendor = entitlement.line.vendor
+        daemon = vendor if vendor in vendors else next(iter(vendors))
+        key = line_number, entitlement.package is None
         if key not in parsed:
-            source = _format_location(license_file, entitlement.line.line, strict=strict)
+            source = _format_location(license_file, line_number, strict=strict)
             parsed[key] = _parse_license_line(
-                entitlement, source, daemon, is_suite=entitlement.line.line in suite_lines
+                entitlement, source, daemon, is_suite=line_number in suite_lines
             )
         line = replace(parsed[key], version=entitlement.version, seats=entitlement.count)
-        if overlap_group := overlap_groups.get(entitlement.line.line):
-            overlap_rank = (
-                entitlement.line.line if entitlement.line.line in license_file.rivals else 0
-            )
+        if overlap_group := overlap_groups.get(line_number):
+            overlap_rank = line_number if line_number in license_file.rivals else 0
             line = replace(line, overlap_group=overlap_group, overlap_rank=overlap_rank)
         pool = pools.setdefault(entitlement.name, [])
         pool.append(line)
@@ -116,9 +114,10 @@ def _parse_license_line(
     line = entitlement.line
     start = parse_date(line.attribute("START") or "")
     sort = line.attribute("sort") or ""
-    suite_dup_group = (
-        line.attribute("SUITE_DUP_GROUP") if is_suite and not entitlement.package else None
-    )
+    is_component = bool(entitlement.package)
+    # A suite (a product bundle) can have a different seat-sharing rule than its components.
+    suite_dup_group = line.attribute("SUITE_DUP_GROUP") if is_suite and not is_component else None
+    dup_group = suite_dup_group or line.attribute("DUP_GROUP") or "NONE"
     return PoolLine(
         version=entitlement.version,
         seats=entitlement.count,
@@ -128,11 +127,9 @@ def _parse_license_line(
         source=source,
         vendor=daemon,
         vendor_string=entitlement.vendor_string,
-        shared_by=_parse_dup_group(
-            (suite_dup_group or line.attribute("DUP_GROUP") or "NONE").upper()
-        ),
-        package=line.name if entitlement.package else "",
-        suite=line.name if entitlement.package and is_suite else "",
+        shared_by=_parse_dup_group(dup_group.upper()),
+        package=line.name if is_component else "",
+        suite=line.name if is_component and is_suite else "",
         sort=int(sort) if is_number(sort) else DEFAULT_SORT,
     )
 

@@ -69,9 +69,8 @@ class ReservationCounter:
 
     def unused_by_line(self) -> dict[int, int]:
         """Return the unused seats of each RESERVE rule, by line number."""
-        return {line: self._base_unused(line) for line in self._sizes} | self._assign_holders(
-            Counter()
-        )
+        base_unused = {line: self._base_unused(line) for line in self._sizes}
+        return base_unused | self._assign_holders(Counter())
 
     def first_unused_line(self) -> int:
         """Return the line number of the first RESERVE rule with an unused seat, or 0."""
@@ -99,9 +98,8 @@ class ReservationCounter:
             # Other holders may be able to switch to reservations that this client cannot use.
             with_checkout = pending.copy()
             with_checkout[lines] += count
-            usable = max(
-                usable, total_unused - self._total_unused(self._assign_holders(with_checkout))
-            )
+            unused_after = self._total_unused(self._assign_holders(with_checkout))
+            usable = max(usable, total_unused - unused_after)
         usable = min(usable, count)
         return usable, total_unused - usable
 
@@ -127,10 +125,13 @@ class ReservationCounter:
         unused: dict[int, int] = {}
         for lines in sorted(demand, key=lambda lines: (len(lines), lines)):
             if len(lines) == 1:
-                unused[lines[0]] = self._base_unused(lines[0], demand[lines])
+                (line,) = lines
+                unused[line] = self._base_unused(line, extra_held=demand[lines])
                 continue
             unassigned = demand[lines]
             for line in lines:
-                used = min(unassigned, unused.setdefault(line, self._base_unused(line)))
-                unused[line], unassigned = unused[line] - used, unassigned - used
+                available = unused.get(line, self._base_unused(line))
+                used = min(unassigned, available)
+                unused[line] = available - used
+                unassigned -= used
         return unused

@@ -65,16 +65,14 @@ class HeldSeatCounts:
         Seats that linger (stay reserved after check-in) for ``requester`` are excluded, because its
         new checkout would reuse them.
         """
-        seats = [
-            self._table.get_seat(feature, index)
-            for index in self.lingering_seats(feature, requester)
-        ]
-        kinds = [
-            self.rules.get_quotas(feature, seat.grant.holder_with_metadata)
-            for seat in seats
-            if seat and seat.grant
-        ]
-        return self._limited[feature, limit] - sum(limit in kind.limits for kind in kinds)
+        held = self._limited[feature, limit]
+        for index in self.lingering_seats(feature, requester):
+            seat = self._table.get_seat(feature, index)
+            if seat and seat.grant:
+                quotas = self.rules.get_quotas(feature, seat.grant.holder_with_metadata)
+                if limit in quotas.limits:
+                    held -= 1
+        return held
 
     def reservations(self, feature: str) -> ReservationCounter:
         """Return the counter for a feature's RESERVE rules, creating it on first use."""

@@ -75,11 +75,12 @@ def group_name_after_relocation(
     The name is derived from one of the lines in ``pool``, and determines who can join. It is kept
     if ``target`` supports everyone whom that line admits. Return "" if the seat will not be shared.
     """
-    lower = (
-        e for e in pool if e.shared_by == target.shared_by and covers_version(target, e.version)
-    )
-    if not grant.group or any(grant.group == group_name(feature, e, grant.holder) for e in lower):
-        return grant.group
+    if not grant.group:
+        return ""
+    for line in pool:
+        is_compatible = line.shared_by == target.shared_by and covers_version(target, line.version)
+        if is_compatible and grant.group == group_name(feature, line, grant.holder):
+            return grant.group
     return group_name(feature, target, grant.holder)
 
 
@@ -154,10 +155,11 @@ class SharingGroupIndex:
         # to the highest version that any member runs.
         self._version_corrections = defaultdict[str, Counter[SeatRequirement]](Counter)
         self._by_holder: dict[str, _GroupsByHolderIndex] = {}  # Per feature, built on first use.
-        for seat in table.held_checkouts() if table.has_groups else ():
-            if seat.grant and (group := seat.grant.group):
-                self._add(group, seat, seat.grant)
-        self._adjust_version_counts(self._members, 1)
+        if table.has_groups:
+            for seat in table.held_checkouts():
+                if seat.grant and (group := seat.grant.group):
+                    self._add(group, seat, seat.grant)
+        self._adjust_version_counts(self._members, sign=1)
 
     def owner(self, group: str) -> SeatRecord | None:
         """Return the first seat record of a group's owner; None if there is no such group."""
@@ -235,12 +237,14 @@ class SharingGroupIndex:
         Each seat must be licensed for the highest version that runs on it. If the owner runs 1.0 on
         two seats and a member runs 2.0 on one of them, that is one 1.0 seat and one 2.0 seat.
         """
-        members = [(owner.count, owner.version), *self._members.get(owner.group, ())]
-        uses = Counter[SeatRequirement]()
-        for count, version in sorted(members, key=lambda e: version_key(e[1]), reverse=True):
-            if (more := count - uses.total()) > 0:
-                uses[version, bool(owner.borrowed_until)] += more
-        return uses
+        checkouts = [(owner.count, owner.version), *self._members.get(owner.group, ())]
+        newest_first = sorted(checkouts, key=lambda pair: version_key(pair[1]), reverse=True)
+        usage = Counter[SeatRequirement]()
+        for count, version in newest_first:
+            additional_seats = count - usage.total()
+            if additional_seats > 0:
+                usage[version, bool(owner.borrowed_until)] += additional_seats
+        return usage
 
     def is_shared(self, seat: SeatRecord) -> bool:
         """Whether another checkout uses the same seats as this one."""
@@ -264,21 +268,24 @@ class SharingGroupIndex:
         successor's member record. It is empty if there is no successor.
         """
         grant = require_grant(owner)
-        sharers = self._members.get(grant.group)
-        if not sharers or not self._is_owner(grant):
+        members = self._members.get(grant.group)
+        if not members or not self._is_owner(grant):
             return ()
-        kinds = sorted(sharers, key=lambda kind: (kind[0], version_key(kind[1])), reverse=True)
-        ids = (each for kind in kinds for each in reversed(sharers[kind]))
-        heir = self._table.first_seat(next((each for each in ids if each not in leaving), ""))
-        if heir is None:
+        # Members are keyed by (seat count, version). Prefer the highest, then the latest to join.
+        keys = sorted(members, key=lambda key: (key[0], version_key(key[1])), reverse=True)
+        ranked_ids = (member_id for key in keys for member_id in reversed(members[key]))
+        successor_id = next((member_id for member_id in ranked_ids if member_id not in leaving), "")
+        successor = self._table.first_seat(successor_id)
+        if successor is None:
             return ()
-        seats = self._table.seats_held_by(grant.id)[: require_grant(heir).count]
-        return (
-            *[replace(seat, version=version, seq=heir.seq, grant=heir.grant) for seat in seats],
-            # Keep the owner's ``seq`` in some record. The next master continues from the highest
-            # ``seq`` in the table, and would otherwise give the same fencing token again.
-            replace(heir, version=version, seq=max(heir.seq, owner.seq), grant=None),
-        )
+        seats = self._table.seats_held_by(grant.id)[: require_grant(successor).count]
+        transfers = [
+            replace(seat, version=version, seq=successor.seq, grant=successor.grant)
+            for seat in seats
+        ]
+        # Preserve the highest sequence number, or the next master could reissue a fencing token.
+        highest_seq = max(successor.seq, owner.seq)
+        return (*transfers, replace(successor, version=version, seq=highest_seq, grant=None))
 
     def update(self, records: Iterable[Record]) -> None:
         """Update the index of sharing groups. Call this before applying ``records`` to the table.
@@ -286,18 +293,27 @@ class SharingGroupIndex:
         The table must still have the records being overwritten, so that they can be unindexed.
         """
         seats = [record for record in records if isinstance(record, SeatRecord)]
-        begun = [(e.grant.group, e, e.grant) for e in seats if e.grant and e.grant.group]
-        if not (begun or self._owners or self._members):
+        added = [
+            (seat.grant.group, seat, seat.grant)
+            for seat in seats
+            if seat.grant and seat.grant.group
+        ]
+        if not (added or self._owners or self._members):
             return
-        before = [self._table.get_seat(e.feature, e.index) for e in seats]
-        ended = [(e.grant.group, e, e.grant) for e in before if e and e.grant and e.grant.group]
-        changed = {group for group, _, _ in (*ended, *begun)}
-        self._adjust_version_counts(changed, -1)
-        for each in ended:
-            self._remove(*each)
-        for each in begun:
-            self._add(*each)
-        self._adjust_version_counts(changed, 1)
+        overwritten = [self._table.get_seat(seat.feature, seat.index) for seat in seats]
+        removed = [
+            (old.grant.group, old, old.grant)
+            for old in overwritten
+            if old and old.grant and old.grant.group
+        ]
+        changed_groups = {group for group, _, _ in (*removed, *added)}
+        # Subtract these groups from the per-version counts, update them, and add them back.
+        self._adjust_version_counts(changed_groups, sign=-1)
+        for group, seat, grant in removed:
+            self._remove(group, seat, grant)
+        for group, seat, grant in added:
+            self._add(group, seat, grant)
+        self._adjust_version_counts(changed_groups, sign=1)
 
     def _adjust_version_counts(self, groups: Iterable[str], sign: int) -> None:
         """Apply (``sign=1``) or undo (``-1``) these groups' corrections to the per-version counts.
@@ -310,10 +326,9 @@ class SharingGroupIndex:
             if group in self._members and (owner := self._owners.get(group)):
                 grant = require_grant(owner)
                 corrections = self._version_corrections[owner.feature]
-                for requirement, seats in (
-                    *self.group_usage_by_version(grant).items(),
-                    (grant.requirement, -grant.count),
-                ):
+                actual_usage = self.group_usage_by_version(grant)
+                deltas = (*actual_usage.items(), (grant.requirement, -grant.count))
+                for requirement, seats in deltas:
                     corrections[requirement] += sign * seats
                     if not corrections[requirement]:
                         del corrections[requirement]

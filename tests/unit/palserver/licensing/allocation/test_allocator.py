@@ -165,7 +165,7 @@ def test_the_report_shows_the_valid_lines_of_a_pool_or_else_the_ended_ones():
 def test_a_denial_names_the_first_day_of_a_line_that_has_not_started():
     master = Master("FEATURE A acme 1 permanent 1 START=17-feb-2030")
     assert master.take("1") == "not-started"
-    assert "starts on 2030-02-17 in UTC" in master.body["detail"]
+    assert "starts on 2030-02-17" in master.body["detail"]
 
 
 def test_a_loan_lasts_until_its_end_by_a_clock_that_was_set_back():

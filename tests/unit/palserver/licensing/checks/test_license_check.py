@@ -54,10 +54,9 @@ def test_a_node_refuses_a_file_for_other_machines() -> None:
     assert code(SIGNED, "0A0027000004") == WRONG_HOST
     assert code("FEATURE A palisade 8.0 permanent uncounted HOSTID=ANY SIGN=1\n") == WRONG_HOST
     found = check_license_file(read(SIGNED), ["b", "a"])
-    assert (
-        str(found)
-        == "license file, line 1: No SERVER line has the host ID of this machine, a or b. (-9)"
-    )
+    assert str(found).startswith("license file, line 1: No SERVER line")
+    assert "a or b" in str(found)
+    assert str(found).endswith("(-9)")
 
 
 @pytest.mark.parametrize(

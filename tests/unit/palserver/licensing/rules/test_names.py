@@ -108,4 +108,4 @@ def test_the_last_day_of_a_license_is_said_to_be_in_utc():
     master = Master("FEATURE A acme 1 1-jan-2030 5")
     master.wait(DAY_S + 1800)
     assert master.take("1") == "expired"
-    assert "2030-01-01 in UTC" in master.body["detail"]
+    assert "2030-01-01 UTC" in master.body["detail"]

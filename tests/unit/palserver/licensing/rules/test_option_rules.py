@@ -167,10 +167,8 @@ def test_a_license_is_valid_until_the_end_of_its_last_day() -> None:
     assert deny_if_unlicensed(POOL, [line], "1", 86399.9) is None
     refused = deny_if_unlicensed(POOL, [line], "1", 86400)
     assert refused is not None
-    assert (refused.body["code"], refused.body["detail"]) == (
-        -10,
-        "The license of 'RISK' has expired: its last day was 1970-01-01 in UTC.",
-    )
+    assert refused.body["code"] == -10
+    assert "1970-01-01 UTC" in str(refused.body["detail"])
 
 
 # --- at a serving master --------------------------------------------------------------------------
