@@ -491,7 +491,12 @@ class ServerNode:
 
     def _log_alerts(self) -> None:
         """Log each alert when it appears and daily after that, and log when a kind has cleared."""
-        alerts = {_deduplication_key(alert): alert for alert in self.alerts()}
+        startup_warnings = self.store.view().startup_warnings
+        alerts = {
+            _deduplication_key(alert): alert
+            for alert in self.alerts()
+            if alert.text not in startup_warnings
+        }
         logged_kinds = {kind for kind, _ in self._alert_logged_at}
         active_kinds = {kind for kind, _ in alerts}
         for kind in sorted(logged_kinds - active_kinds):

@@ -45,6 +45,7 @@ class ClusterView:
         failover_s: The maximum time to replace a failed master.
         heartbeat_interval_s: The effective HEARTBEAT_INTERVAL.
         alerts: Problems that need the administrator's attention now.
+        startup_warnings: The texts of alerts that are normal during startup, and are not logged.
         advice: Recommendations that are not urgent enough for an alert.
         has_access_key_mismatch: Whether this server's access keys differ from the master's.
         yields_to: The ``port@host`` of each server whose presence blocks the election.
@@ -61,6 +62,7 @@ class ClusterView:
     failover_s: float = 0.0
     heartbeat_interval_s: float = 0.0
     alerts: tuple[Alert, ...] = ()
+    startup_warnings: tuple[str, ...] = ()
     advice: tuple[str, ...] = ()
     has_access_key_mismatch: bool = False
     yields_to: tuple[str, ...] = ()

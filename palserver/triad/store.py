@@ -41,9 +41,11 @@ from palserver.triad.monitoring.alerts import (
     data_loss_alerts,
     explain_blocked_election,
     membership_alerts,
+    missing_server_alerts,
 )
 from palserver.triad.monitoring.clock_exchange import PeerClockExchange
 from palserver.triad.monitoring.rollback import SnapshotRollbackDetector
+from palserver.triad.monitoring.startup import StartupGracePeriod
 from palserver.triad.prefix import KeyPrefixFinder
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
@@ -98,6 +100,7 @@ class EtcdStore:
         self.server_names: dict[str, str] = {}
         self._local_copy = local_copy
         self.etcd_health = EtcdHealthMonitor(etcd)
+        self._startup_grace = StartupGracePeriod()
         self.local_member = LocalEtcdMemberMonitor(etcd, "")
         self._lag_monitor = ReplicationLagMonitor()
         self._replica = SeatTableReplica(etcd, local_copy, retired_id_ttl_s)
@@ -451,6 +454,7 @@ class EtcdStore:
             failover_s=max_lease_ttl_s + leader_change_delay_s(self.lease_ttl_s),
             heartbeat_interval_s=(self.lease_ttl_s + 1) / 4,  # The inverse of `etcd_lease_ttl_s`.
             alerts=self._collect_alerts(lineage),
+            startup_warnings=self._collect_startup_warnings(),
             advice=tuple(self.etcd_health.advice()),
             has_access_key_mismatch=cluster.has_access_key_mismatch,
             yields_to=tuple(prober.standalone_tracker.servers.values()),
@@ -531,3 +535,21 @@ class EtcdStore:
             "store": filter(None, [self._local_copy.write_error]),
         }
         return tuple(Alert(kind=kind, text=text) for kind in texts for text in texts[kind])
+
+    def _collect_startup_warnings(self) -> tuple[str, ...]:
+        """Return the warnings to keep out of the log because the triad may still be starting."""
+        if not self._startup_grace.is_active:
+            return ()
+        cluster = self.cluster
+        problems = list(self.etcd_health.problems())
+        if cluster.master and not cluster.missing_servers and not problems:
+            self._startup_grace.on_formed()
+        elif not cluster.master and self.etcd_health.last_error:
+            self._startup_grace.on_waiting()
+        warnings = [MEMBER_NOT_VOTING_WARNING]
+        if self.etcd_health.may_be_starting:
+            warnings += problems
+        # A peer that is running with a single-server license needs attention immediately.
+        if not self.prober.serving_standalone and not self.prober.blocked_standalone:
+            warnings += missing_server_alerts(cluster, self.server_names, self.prober)
+        return tuple(warnings)

@@ -96,8 +96,7 @@ def membership_alerts(
     """
     if cause := explain_blocked_election(cluster, names, prober):
         yield cause
-    if cluster.is_bootstrapped:
-        yield from _missing_server_alerts(cluster, names, prober)
+    yield from missing_server_alerts(cluster, names, prober)
     merged_s = cluster.lineage.meta.merged_s
     if wall_s < merged_s + ALERT_RETENTION_S:
         yield (
@@ -107,10 +106,12 @@ def membership_alerts(
         )
 
 
-def _missing_server_alerts(
+def missing_server_alerts(
     cluster: ClusterState, names: Mapping[str, str], prober: MissingServerProber
 ) -> Iterator[str]:
     """Yield a warning for each server in the license that is not registered in etcd."""
+    if not cluster.is_bootstrapped:
+        return
     for server in cluster.missing_servers:
         if server in prober.standalone_tracker.servers and not cluster.master:
             continue  # Already reported as blocking the election.
@@ -121,8 +122,9 @@ def _missing_server_alerts(
             )
         elif server not in cluster.ever_joined:
             yield (
-                f"{names[server]} has never joined this triad. If it previously ran standalone, its"
-                " held and borrowed seats are not counted until it joins with its state directory."
+                f"{names[server]} has never joined this triad. Start it, or check its warnings. If"
+                " it previously ran standalone, its held and borrowed seats are not counted until"
+                " it joins with its state directory."
             )
         # Wait for a probe, or a server running with a different license would be reported as down.
         elif prober.has_probed:
