@@ -29,7 +29,7 @@ from palserver.model.alerts import Alert
 from palserver.model.matched_text import LOG_LISTENING
 from palserver.node.admin_commands import AdminCommandHandler
 from palserver.node.audit import with_audit_log
-from palserver.node.monitors.state_inspection import recall_servers
+from palserver.node.monitors.state_inspection import load_server_history
 from palserver.node.node import ServerNode
 from palserver.state_dir.admin_channel import CommandHandler, accept_commands
 from palserver.state_dir.debug_log import DebugLog
@@ -120,7 +120,7 @@ class LicenseServer:
             for sock in sockets:
                 stack.enter_context(sock)
             # This must run before managed etcd rewrites its config, which lists the old peers.
-            server_history = recall_servers(settings.state_dir, files, clock.wall_s())
+            server_history = load_server_history(settings.state_dir, files, clock.wall_s())
             etcd_alerts: list[Alert] = []
             etcd = None
             if settings.with_etcd:
@@ -198,7 +198,7 @@ class LicenseServer:
                 self._on_ready()
                 await self._stop_requested.wait()
                 log.info("Stopping. Held seats are preserved.")
-                admin.change_warnings.note_stop()
+                admin.change_warnings.on_shutdown()
                 node.stop()
                 for task in tasks:
                     task.cancel()
@@ -242,13 +242,15 @@ def _create_node(
     managed_etcd: EtcdSupervisor | None = None,
 ) -> tuple[ServerNode, AdminCommandHandler]:
     """Create the node and its admin handler, backed by SQLite if standalone or etcd otherwise."""
-    server_history = server_history or recall_servers(settings.state_dir, files, clock.wall_s())
+    server_history = server_history or load_server_history(
+        settings.state_dir, files, clock.wall_s()
+    )
     if not files.license.is_triad and server_history.former:
         # The previous license's servers may still be running, so defer migrating the seats.
         store = LazySqliteStore(settings.state_dir, server_history.cluster, migrate_to_standalone)
         standalone = ServerNode(settings, files, store, debug_log, port=port)
         admin = AdminCommandHandler(standalone, lock, server_history)
-        store.get_highest_seen_term = lambda: admin.previous_servers.memory.term
+        store.get_highest_seen_term = lambda: admin.previous_servers.history.term
         return standalone, admin
     if not files.license.is_triad:
         migrate_to_standalone(settings.state_dir)

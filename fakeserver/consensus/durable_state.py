@@ -64,9 +64,9 @@ class DurableState:
         self._role = config.role
         self._log_record_count = disk.logged
         # After a data loss, only a master of a later term can confirm that the log is complete.
-        self._min_trusted_term = self._first_complete_term(stored_ballot.term)
+        self._min_trusted_term = self._first_trusted_term(stored_ballot.term)
 
-    def _first_complete_term(self, stored_term: int) -> float:
+    def _first_trusted_term(self, stored_term: int) -> float:
         """Return the first term whose master can confirm that the local log is complete (E2).
 
         A message from an earlier term may have been sent before this node lost acknowledged

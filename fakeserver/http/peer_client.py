@@ -76,9 +76,9 @@ class PeerClient:
         self._in_flight: bytes | None = None
         self._in_flight_generation = self._generation = 0
         self._timeout_timer: asyncio.TimerHandle | None = None
-        self._doubt_s = stale_timeout_s
+        self._stale_timeout_s = stale_timeout_s
         self._stale_timer: asyncio.TimerHandle | None = None
-        self._when_renewed = on_reconnected
+        self._on_reconnected = on_reconnected
         self._is_stale_retry = False
         self._is_closed = False
 
@@ -130,8 +130,10 @@ class PeerClient:
         else:
             self._connection.send_request(self._in_flight)
             # A firewall may have silently dropped a reused connection, so retry early on those.
-            if self._doubt_s is not None and self._connection.has_responded:
-                self._stale_timer = loop.call_later(self._doubt_s, self._on_stale_connection)
+            if self._stale_timeout_s is not None and self._connection.has_responded:
+                self._stale_timer = loop.call_later(
+                    self._stale_timeout_s, self._on_stale_connection
+                )
         # Start the timer last, so that it does not delay the request.
         self._timeout_timer = loop.call_later(self._timeout_s, self._on_timeout)
 
@@ -187,7 +189,7 @@ class PeerClient:
         if self._is_forbidden():
             self._report_auth_failure("")
         if self._is_stale_retry:
-            self._when_renewed()  # The old connection was dead, so others may be too.
+            self._on_reconnected()  # The old connection was dead, so others may be too.
         self._finish_request()
         if body is None:
             self._try_next_port()  # An unrelated server may be using this port.

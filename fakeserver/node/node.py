@@ -200,7 +200,7 @@ class NodeStateMachine:
         for token in self._uncommitted.pop_timed_out(now):
             detail = "Replication timed out. Retry the request."
             rejection = problem_response("electing", detail, retry_after_s=self.config.heartbeat_s)
-            self._respond(token, _unconfirmed(rejection))
+            self._respond(token, _mark_indeterminate(rejection))
 
     def _respond_to_committed(self) -> None:
         replication = self._replica.replication
@@ -255,7 +255,7 @@ class NodeStateMachine:
         self._service = None
         # Never report success: the next master may not have these records (G4).
         for token in self._uncommitted.pop_all():
-            self._respond(token, _unconfirmed(self._master_hint(now).redirect_or_reject()))
+            self._respond(token, _mark_indeterminate(self._master_hint(now).redirect_or_reject()))
 
     def _apply_config_change(
         self, event: events.Expired | events.ReloadOptions | events.ClockSet
@@ -360,7 +360,7 @@ class NodeStateMachine:
         return "standby" if hint.master else "electing"
 
 
-def _unconfirmed(rejection: ApiResponse) -> ApiResponse:
+def _mark_indeterminate(rejection: ApiResponse) -> ApiResponse:
     """Mark a failure as indeterminate, because the request was already written locally.
 
     The next master may have the write, so the client must not assume that it had no effect.

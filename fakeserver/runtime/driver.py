@@ -84,7 +84,7 @@ class NodeDriver:
         node: StateMachine,
         *,
         disk: NodeStorage,
-        recorder: NodeLogWriter,
+        log_writer: NodeLogWriter,
         peers: Mapping[Role, tuple[str, int]],
         peer_timeout_s: float,
         peer_secret: str = "",
@@ -98,13 +98,13 @@ class NodeDriver:
         self.on_event_handled: Callable[[], object] | None = None
         self._node = node
         self._disk = disk
-        self._log_writer = recorder
+        self._log_writer = log_writer
         self._peers = PeerClientPool(
             peers,
             timeout_s=peer_timeout_s,
             secret=peer_secret,
             tls=peer_tls,
-            recorder=recorder,
+            log_writer=log_writer,
             on_response=self._on_peer_response,
         )
         self._tokens = count(1)
@@ -126,8 +126,8 @@ class NodeDriver:
             events.AppendPiece: disk.append,
             events.AdoptPieces: disk.append,
             events.CompactLog: self._compactor.start,
-            events.DebugLine: lambda effect: recorder.debug(effect.text),
-            events.ReportLine: lambda effect: recorder.report(effect.members, now_s()),
+            events.DebugLine: lambda effect: log_writer.debug(effect.text),
+            events.ReportLine: lambda effect: log_writer.report(effect.members, now_s()),
             events.JournalLine: lambda effect: self.write_journal(effect.name, effect.facts),
             events.Halt: lambda effect: self.halt(
                 effect.reason, EXIT_REJECTED * bool(effect.reason)

@@ -51,7 +51,7 @@ class NodeRuntime:
         self.driver = NodeDriver(
             self.node,
             disk=disk,
-            recorder=self._log_writer,
+            log_writer=self._log_writer,
             peers=peers,
             peer_timeout_s=settings.failover_s,
             peer_secret=settings.credentials.secret,

@@ -43,34 +43,34 @@ class PeerClientPool:
         timeout_s: float,
         secret: str,
         tls: ssl.SSLContext | None,
-        recorder: NodeLogWriter,
+        log_writer: NodeLogWriter,
         on_response: Callable[[str, bytes], None],
     ) -> None:
         """Create an empty client pool. ``on_response`` receives each response's kind and body."""
-        self._log_writer = recorder
+        self._log_writer = log_writer
         self._on_response = on_response
         self._peers = peers
         self._timeout_s = timeout_s
         self._resolvers = {role: PeerResolver(host) for role, (host, _) in peers.items()}
         self._secret = secret
         self._tls = tls
-        self._links: dict[tuple[Role, str], PeerClient] = {}  # By peer and message kind.
+        self._clients: dict[tuple[Role, str], PeerClient] = {}  # By peer and message kind.
         self._last_encoded: tuple[peer_messages.Message | None, bytes] = (None, b"")
 
     def discard_pending(self) -> None:
         """Discard all queued messages, and ignore outstanding responses."""
-        for client in self._links.values():
+        for client in self._clients.values():
             client.discard_pending()
 
     def close(self) -> None:
         """Close all connections."""
-        for client in self._links.values():
+        for client in self._clients.values():
             client.close()
 
     def send(self, effect: events.PeerSend, delay: Delay | None) -> None:
         """Send a message to a peer, optionally after a simulated network delay."""
         kind = effect.message.kind
-        client = self._links.get((effect.to, kind)) or self._link(effect.to, kind)
+        client = self._clients.get((effect.to, kind)) or self._create_client(effect.to, kind)
         last_message, content = self._last_encoded
         # Both peers usually get the same message, which may be large, so encode it only once.
         if last_message is not effect.message:
@@ -81,7 +81,7 @@ class PeerClientPool:
         else:
             asyncio.get_running_loop().call_later(sample_delay_s(delay), client.send, content)
 
-    def _link(self, role: Role, kind: str) -> PeerClient:
+    def _create_client(self, role: Role, kind: str) -> PeerClient:
         """Create and cache the HTTP client for one peer and message kind."""
         # Heartbeats are small and regular, so they detect a dead connection first. They also report
         # authentication failures, which the other clients would only duplicate.
@@ -99,12 +99,12 @@ class PeerClientPool:
             on_reconnected=partial(self._reconnect_others, role, kind),
             tls=self._tls,
         )
-        self._links[role, kind] = client
+        self._clients[role, kind] = client
         return client
 
     def _reconnect_others(self, role: Role, reconnected_kind: str) -> None:
         """Replace the remaining connections to a peer after one of them turned out to be stale."""
-        for (peer, kind), client in self._links.items():
+        for (peer, kind), client in self._clients.items():
             if peer is role and kind != reconnected_kind:
                 client.reconnect()
 

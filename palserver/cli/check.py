@@ -107,8 +107,8 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
     from palserver.config.message_context import reword_errors
     from palserver.licensing.checks.address_families import address_family_alerts
     from palserver.node.admin_commands import build_config_report
-    from palserver.node.monitors.previous_servers import ask_before_start
-    from palserver.node.monitors.reread_warnings import read_confirmed, signer_alerts
+    from palserver.node.monitors.previous_servers import probe_before_startup
+    from palserver.node.monitors.reread_warnings import read_confirmed_signers, signer_alerts
     from palserver.process import load_server_files
 
     settings = replace(run.load_settings(arguments), state_dir=state_dir)
@@ -123,7 +123,7 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
         *machine.check_loopback_only(files.server, settings.listen, addresses),
         *address_family_alerts(files.single_ip_version_rules, addresses),
         *OptionsFileTracker(state_dir).alerts(files),
-        *signer_alerts(read_confirmed(state_dir), ConfigSummary.from_files(files).signers),
+        *signer_alerts(read_confirmed_signers(state_dir), ConfigSummary.from_files(files).signers),
     ]
     try:
         server_info: dict[str, Any] = send_command(state_dir, "served")
@@ -143,7 +143,7 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
         usage = ClientUsage(
             list(map(FeatureCheckouts._make, server_info["held"])), recent_triad=recent_triad
         )
-        previous_servers = ask_before_start(state_dir, files, is_running=True)
+        previous_servers = probe_before_startup(state_dir, files, is_running=True)
         old_config = ConfigSummary.from_json(server_info["served"])
         impact = assess_change(
             old_config, ConfigSummary.from_files(files), usage, previous_servers, clock.wall_s()
@@ -167,7 +167,7 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
     from palserver.config.changes.comparison import ConfigSummary
     from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ClientUsage, assess_change
-    from palserver.node.monitors.previous_servers import ask_before_start
+    from palserver.node.monitors.previous_servers import probe_before_startup
 
     wall_s = clock.wall_s()
     history = ConfigHistory(settings.state_dir)
@@ -175,7 +175,7 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
     old_config = last_run.config if last_run else None
     new_config = ConfigSummary.from_files(files)
     # Servers named in earlier licenses may still be running and granting the same seats.
-    previous_servers = ask_before_start(settings.state_dir, files, is_running=False)
+    previous_servers = probe_before_startup(settings.state_dir, files, is_running=False)
     usage = ClientUsage(recent_triad=history.recent_triad(wall_s))
     impact = assess_change(old_config, new_config, usage, previous_servers, wall_s)
     # Only check existing cluster members for split-brain. A new member is validated while the
@@ -197,7 +197,7 @@ def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:
 
     from palserver.config.split_brain.server_history import ServerIdentity
     from palserver.config.split_brain.status_probe import probe_servers
-    from palserver.node.monitors.state_inspection import read_triad_cluster
+    from palserver.node.monitors.state_inspection import read_triad_cluster_id
     from palserver.triad.election.split_brain import (
         find_blocking_standalone_servers,
         is_unrelated_server,
@@ -210,7 +210,7 @@ def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:
         if peer != files.server
     }
     statuses = asyncio.run(probe_servers(peers, has_tls=files.tls is not None))
-    cluster_id = read_triad_cluster(state_dir)
+    cluster_id = read_triad_cluster_id(state_dir)
     related = [
         peer for peer in statuses if not is_unrelated_server(peer, peers[peer.address], cluster_id)
     ]

@@ -22,7 +22,7 @@ from palserver.state_dir.error_suppressor import ErrorSuppressor
 FLUSH_INTERVAL_S = 0.25
 RETRY_INTERVAL_S = 2.0
 
-UNWRITTEN_LIMIT = 20_000
+MAX_BUFFERED_EVENTS = 20_000
 """Maximum events to buffer while the disk is full or slow. The rest are counted and dropped."""
 
 EVENT_WRITE_ALERT = Alert(kind="history", text="Audit events cannot be written; see the log.")
@@ -51,7 +51,7 @@ class EventLog:
         at_us = self._last_us if 0 <= self._last_us - now_us < 1_000_000 else now_us
         with self.error_suppressor:
             for event in events:
-                if len(self._buffer) < UNWRITTEN_LIMIT:
+                if len(self._buffer) < MAX_BUFFERED_EVENTS:
                     at_us += 1
                     self._buffer.append((_choose_timestamp(event, at_us), event))
                 else:

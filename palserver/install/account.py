@@ -17,7 +17,7 @@ COMMAND_TIMEOUT_S = 60
 
 def ensure_account(name: str) -> bool:
     """Create a no-login system account if needed, and return whether it is new. Raises PalError."""
-    if not _is_root() or _find_id(name) is not None:
+    if not _is_root() or _find_uid(name) is not None:
         return False
     if "@" in name:  # Domain accounts cannot be created locally.
         raise PalError(f"There is no account {name}.", advice="Correct --user.")
@@ -45,7 +45,7 @@ def chown_private_files(user: str, paths: Iterable[Path]) -> Iterator[Path]:
 
     Symlinks and files with other hard links are skipped.
     """
-    if not (_is_root() and (uid := _find_id(user))):
+    if not (_is_root() and (uid := _find_uid(user))):
         return
     for path in paths:
         # Ignore failures here. The service reports unreadable files when it starts.
@@ -95,7 +95,7 @@ def _is_root() -> bool:
     return sys.platform != "win32" and os.geteuid() == 0
 
 
-def _find_id(name: str) -> int | None:
+def _find_uid(name: str) -> int | None:
     if name.isdecimal():  # systemd accepts a numeric UID even if it has no account.
         return int(name)
     if sys.platform != "win32":

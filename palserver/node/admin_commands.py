@@ -99,7 +99,7 @@ class AdminCommandHandler:
         settings = self._node.settings
         checkouts = summarize_checkouts(self._node.held_checkouts())
         return {
-            "served": asdict(self.file_monitor.served),
+            "served": asdict(self.file_monitor.active_config),
             "held": checkouts,
             "key": settings.server_key and str(settings.server_key),
             "config": settings.config and str(settings.config),
@@ -137,7 +137,7 @@ class AdminCommandHandler:
             recent_triad=self.change_warnings.recent_triad(),
         )
         impact = assess_change(
-            self.file_monitor.served,
+            self.file_monitor.active_config,
             new_config,
             usage,
             previous_servers,
@@ -167,7 +167,9 @@ class AdminCommandHandler:
             node.debug_log.reopen()
             try:
                 files = await self.file_monitor.read()
-                impact = await self._assess_reread(self.file_monitor.plan, self.file_monitor.found)
+                impact = await self._assess_reread(
+                    self.file_monitor.plan, self.file_monitor.disk_config
+                )
                 denied = await self._denial_risks.predict_denials(files)
                 if preview:
                     return await self._build_preview(files, impact, denied)
@@ -184,7 +186,7 @@ class AdminCommandHandler:
                     error.message, advice=f"{error.advice} {outcome}".strip()
                 ) from error
             _log_reread(files, impact, force=force)
-            old_config = self.file_monitor.served
+            old_config = self.file_monitor.active_config
             self.file_monitor.on_applied(files, force=force)
             node.settings = files.settings
             node.configure(files)
@@ -195,7 +197,7 @@ class AdminCommandHandler:
             impact = impact._replace(
                 warnings=warnings + self.previous_servers.on_reread(files, force=force)
             )
-            self.change_warnings.on_reread(old_config, self.file_monitor.served, force=force)
+            self.change_warnings.on_reread(old_config, self.file_monitor.active_config, force=force)
             self._publish_warnings()
         if force and not node.suspension_reason:
             impact = impact._replace(blocked_reason="")
@@ -212,7 +214,7 @@ class AdminCommandHandler:
         node = self._node
         monitor = self.file_monitor
         alerts = [
-            *self._denial_risks.detailed_alerts(denied, monitor.found.signers),
+            *self._denial_risks.detailed_alerts(denied, monitor.disk_config.signers),
             *await self._check_restart(monitor.plan),
             *address_family_alerts(files.single_ip_version_rules, node.addresses),
             *monitor.disk_alerts,
@@ -276,19 +278,19 @@ class AdminCommandHandler:
         """Check for changed files, and for holders whom the rules would now deny."""
         async with self._reread_lock:
             self._node.debug_log.reopen()
-            await self.file_monitor.look()
+            await self.file_monitor.poll()
             await self.check_startup_config()
 
     async def check_startup_config(self) -> None:
         """Run a reread's checks on the startup configuration, once the held seats are known."""
         self._publish_warnings()
         await self._denial_risks.recheck_pending()
-        self._denial_risks.refresh(self.file_monitor.served.signers)
+        self._denial_risks.refresh(self.file_monitor.active_config.signers)
 
     def _publish_warnings(self) -> None:
-        if self.change_warnings.refresh(self.file_monitor.served):
+        if self.change_warnings.refresh(self.file_monitor.active_config):
             self._denial_risks.schedule_full_recheck()
-        self._denial_risks.refresh(self.file_monitor.served.signers)
+        self._denial_risks.refresh(self.file_monitor.active_config.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool

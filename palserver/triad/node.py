@@ -59,7 +59,7 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
         open_local_copy(settings.state_dir),
         configuration.build_server_info(files),
         lease_ttl_s=configuration.etcd_lease_ttl_s(files.license),
-        retired_id_ttl_s=timing.with_drift_margin_s(max(ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S)),
+        tombstone_ttl_s=timing.with_drift_margin_s(max(ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S)),
     )
     local_url = _find_local_etcd_url(settings, files, etcd.urls)
     store.local_member = LocalEtcdMemberMonitor(etcd, local_url)
@@ -178,7 +178,7 @@ class TriadNode(ServerNode):
 
     def seats_in_use(self, feature: str) -> int:
         """Count the seats of a feature that are in use. A standby uses its replica."""
-        return super().seats_in_use(feature) if self.master else self.store.in_use(feature)
+        return super().seats_in_use(feature) if self.master else self.store.seats_in_use(feature)
 
     async def run(self) -> None:
         """Serve whenever this server is elected, until `stop` is called.

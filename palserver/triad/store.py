@@ -86,7 +86,7 @@ class EtcdStore:
         local: PublishedServerInfo,
         *,
         lease_ttl_s: int,
-        retired_id_ttl_s: float,
+        tombstone_ttl_s: float,
     ) -> None:
         self.on_change: Callable[[], None] = lambda: None
         self.on_read = self.on_change
@@ -103,7 +103,7 @@ class EtcdStore:
         self._startup_grace = StartupGracePeriod()
         self.local_member = LocalEtcdMemberMonitor(etcd, "")
         self._lag_monitor = ReplicationLagMonitor()
-        self._replica = SeatTableReplica(etcd, local_copy, retired_id_ttl_s)
+        self._replica = SeatTableReplica(etcd, local_copy, tombstone_ttl_s)
         self._rollback_detector = SnapshotRollbackDetector(local_copy.lineage)
         self._poll_requested = asyncio.Event()
         self._table_watch = RepeatingTask(
@@ -181,7 +181,7 @@ class EtcdStore:
         """Return one seat record for each checkout in this server's replica of the seat table."""
         return self._replica.cache.table.held_checkouts() if self._replica.cache else ()
 
-    def in_use(self, feature: str) -> int:
+    def seats_in_use(self, feature: str) -> int:
         """Count the seats of a feature that are in use, according to the local replica."""
         return self._replica.cache.table.seats_in_use(feature) if self._replica.cache else 0
 

@@ -49,7 +49,7 @@ def test_a_server_that_has_only_waited_continues_to_wait(site):
         assert site.node.yields_to == [each["node"] for each in site.statuses]
     site.statuses = []
     site.wait(RESTART_GRACE_S)
-    site.run(site.admin.previous_servers.look())
+    site.run(site.admin.previous_servers.poll())
     site.wait(0.25)
     assert site.take("a") == 201
 

@@ -160,13 +160,13 @@ CONSTANTS = [
     (lineage.META_KEY, "table/meta"),
     (lineage.WRITE_SIZE_KEY, "table/size"),
     (rows.HELD_PREFIX, "table/held/"),
-    (rows.RETIRED_PREFIX, "table/dead/"),
+    (rows.TOMBSTONES_PREFIX, "table/dead/"),
     (backup.SERVER_KEY, "server"),
     (divergence_monitor.CHECKPOINTS, "checkpoints/"),
     # Others
     (divergence_monitor.STATE_FILE, "checkpoints.json"),
     (admin_channel.ADMIN_FILE, "admin.json"),
-    (reread_warnings.DENIED_NAME, "denied.json"),
+    (reread_warnings.DENIED_FILE, "denied.json"),
     (requests.ADDRESS_KEY, "_address"),
     (ROLES, ("primary", "secondary", "tertiary")),
 ]

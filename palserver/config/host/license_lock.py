@@ -136,7 +136,7 @@ def _acquire_lock(name: str, feature: str) -> Callable[[], None]:
     """Acquire a machine-wide lock, and return its release function. Raises ConfigError if held."""
     with ExitStack() as stack:
         try:
-            if _lock(name, stack):
+            if _try_os_lock(name, stack):
                 return stack.pop_all().close
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
@@ -147,7 +147,7 @@ def _acquire_lock(name: str, feature: str) -> Callable[[], None]:
     )
 
 
-def _lock(name: str, stack: ExitStack) -> bool:
+def _try_os_lock(name: str, stack: ExitStack) -> bool:
     if sys.platform == "linux":
         # Use an abstract socket: a service may have a private /tmp, and old files get cleaned up.
         stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0{name}")

@@ -86,7 +86,7 @@ class ConfigChangeMonitor:
                 previous, ClientUsage(), self._node.license_time_s()
             )
 
-    def note_stop(self) -> None:
+    def on_shutdown(self) -> None:
         """Save the current checkouts for the next startup and for an offline ``check``."""
         if self._recorded_config is not None:
             config = self._with_bound_address(self._recorded_config)

@@ -36,7 +36,7 @@ from palserver.node.node import ServerNode
 RETRY_INTERVAL_S = 30.0
 """How often to retry unusable files that appear unchanged, since the cause may be external."""
 
-GRACE_S = 10.0
+REREAD_GRACE_PERIOD_S = 10.0
 """How long a harmless change can remain unapplied before it triggers a warning."""
 
 log = logging.getLogger("palserver")
@@ -70,12 +70,12 @@ class ConfigFileMonitor:
         self._alerts: list[Alert] = []
         self.plan = RereadPlan(node.files, node.files, {}, {})
         self.disk_alerts: list[Alert] = []
-        self.found = ConfigSummary.from_files(node.files)
+        self.disk_config = ConfigSummary.from_files(node.files)
         self._summary_cache: tuple[LoadedFiles, ConfigSummary]
         self.on_applied(node.files)
 
     @property
-    def served(self) -> ConfigSummary:
+    def active_config(self) -> ConfigSummary:
         """A summary of the active configuration."""
         if self._summary_cache[0] is not self._node.files:
             self._summary_cache = self._node.files, ConfigSummary.from_files(self._node.files)
@@ -83,7 +83,7 @@ class ConfigFileMonitor:
 
     def on_applied(self, files: LoadedFiles, *, force: bool = False) -> None:
         """Make the most recently read files the baseline for detecting changes on disk."""
-        self._summary_cache = (files, self.found)
+        self._summary_cache = (files, self.disk_config)
         self._license_schedule = files.schedule
         # Added etcd entries take effect without a restart, whereas changed ones do not.
         self._etcd_settings = {**files.etcd_member, **self._etcd_settings}
@@ -92,7 +92,7 @@ class ConfigFileMonitor:
         self._missing_options_alerts = list(self._options_tracker.alerts(files))
         self._publish_alerts(self._check_restart_effects(self.plan))
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Read the files if they have changed, and refresh the alerts."""
         is_due = clock.elapsed_s() >= self._retry_at
         has_changed = await self._fingerprint() != self._last_fingerprint
@@ -114,7 +114,7 @@ class ConfigFileMonitor:
         self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
         self._license_schedule = node.files.schedule
         try:
-            self.plan, self.found = await asyncio.to_thread(self._load_plan, self._loader)
+            self.plan, self.disk_config = await asyncio.to_thread(self._load_plan, self._loader)
             files = self.plan.after_reread
             _reject_topology_change(node.files, files)
             self._listen_error = await asyncio.to_thread(self._check_listen_address, self.plan)
@@ -139,11 +139,13 @@ class ConfigFileMonitor:
 
         A restart could happen at any time, so assume that every feature is in use.
         """
-        usage = ClientUsage(assume_all_in_use(self.served))
+        usage = ClientUsage(assume_all_in_use(self.active_config))
         wall_s = self._node.license_time_s()
-        impact = assess_change(self.served, self.found, usage, PreviousServerGroups(), wall_s)
+        impact = assess_change(
+            self.active_config, self.disk_config, usage, PreviousServerGroups(), wall_s
+        )
         problems = impact.problems
-        if reduced := list_reduced_features(self.served, self.found, wall_s):
+        if reduced := list_reduced_features(self.active_config, self.disk_config, wall_s):
             problems.append(f"They provide fewer seats for {abbreviate_names(reduced)}.")
         if problems:
             # Clients can read alerts, so hide the server's paths.
@@ -269,7 +271,7 @@ class ConfigFileMonitor:
         self._alerts = alerts
         self._unapplied_changes = unapplied
         self._unapplied_since = min(self._unapplied_since, now) if unapplied else NEVER
-        if now >= self._unapplied_since + GRACE_S:
+        if now >= self._unapplied_since + REREAD_GRACE_PERIOD_S:
             text = (
                 f"Changes to {unapplied} have not been applied, but will take effect at the next"
                 " restart. Review them with `palserver check`, then run `palserver reread` or"

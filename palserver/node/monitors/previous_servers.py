@@ -32,7 +32,7 @@ from palserver.config.split_brain.startup_gate import (
 )
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.timing import HOUR_S
-from palserver.node.monitors.state_inspection import recall_servers
+from palserver.node.monitors.state_inspection import load_server_history
 from palserver.node.node import ServerNode
 from palserver.store.seat_file import MAX_CLOCK_TERM
 
@@ -40,7 +40,7 @@ PROBE_INTERVAL_S = 1.0
 IDLE_PROBE_INTERVAL_S = 10.0
 """Used once no previous server has been seen for an hour."""
 
-FORCE_IGNORED = (
+FORCE_IGNORED_WARNING = (
     "--force cannot skip this wait. The other triad's license lists this server, so both would"
     " grant the same seats."
 )
@@ -65,7 +65,7 @@ class PreviousServerMonitor:
         self._gate = StartupGate(history, clock.elapsed_s())
         self._last_seen_at = clock.elapsed_s()
         self._statuses: Sequence[ServerStatus] = ()
-        self.memory = ServerHistory()
+        self.history = ServerHistory()
         # The server instances whose election term this server has already exceeded, by address.
         self._superseded_incarnations: dict[str, int] = {}
         self.first_probe_done = asyncio.Event()
@@ -80,17 +80,17 @@ class PreviousServerMonitor:
     async def watch(self) -> None:
         """Probe periodically until canceled."""
         while True:
-            await self.look()
-            is_idle = self.memory.former and clock.elapsed_s() > self._last_seen_at + HOUR_S
+            await self.poll()
+            is_idle = self.history.former and clock.elapsed_s() > self._last_seen_at + HOUR_S
             await asyncio.sleep(IDLE_PROBE_INTERVAL_S if is_idle else PROBE_INTERVAL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Probe the previous servers once and handle their responses."""
         # Persist this term: clients reject the triad unless it exceeds it, even after a restart.
-        if (term := self._node.store.view().standalone_term) > self.memory.term:
-            self._save_history(replace(self.memory, term=term))
-        if self.memory.former:
-            self._handle_statuses(await _probe_previous_servers(self.memory, self._node.files))
+        if (term := self._node.store.view().standalone_term) > self.history.term:
+            self._save_history(replace(self.history, term=term))
+        if self.history.former:
+            self._handle_statuses(await _probe_previous_servers(self.history, self._node.files))
 
     async def preview(self, files: LoadedFiles, *, probe_again: bool) -> PreviousServerGroups:
         """Classify the previous servers as if ``files`` were active.
@@ -98,7 +98,7 @@ class PreviousServerMonitor:
         Uses cached statuses if the set of servers is unchanged, unless ``probe_again`` is set.
         """
         history = self._history_with_files(files)
-        use_cache = history.former.keys() == self.memory.former.keys() and not probe_again
+        use_cache = history.former.keys() == self.history.former.keys() and not probe_again
         statuses = self._statuses if use_cache else await _probe_previous_servers(history, files)
         return classify_previous_servers(self._local_status(files), history, statuses)
 
@@ -109,7 +109,7 @@ class PreviousServerMonitor:
         ``force`` overrides the conflicts with any that are still running.
         """
         history = self._history_with_files(files)
-        if history.lines != self.memory.lines:
+        if history.lines != self.history.lines:
             self._last_seen_at = clock.elapsed_s()  # Resume frequent probing.
         warnings: list[str] = []
         if force:
@@ -138,17 +138,17 @@ class PreviousServerMonitor:
             log.warning("Forced: treating %s as a separately licensed server.", server.node)
         history = history.without_servers([server.address for server in independent])
         if len(independent) < len(blockers):
-            log.warning("%s", FORCE_IGNORED)
-            return history, [FORCE_IGNORED]
+            log.warning("%s", FORCE_IGNORED_WARNING)
+            return history, [FORCE_IGNORED_WARNING]
         return history, []
 
     def _history_with_files(self, files: LoadedFiles) -> ServerHistory:
         lines = list_server_identities(files.license.servers, files.server)
         # The first entry is the local server, whose address does not change until a restart.
-        lines[0] = lines[0]._replace(address=self.memory.lines[0].address)
-        history = self.memory.with_current_servers(lines, clock.wall_s())
+        lines[0] = lines[0]._replace(address=self.history.lines[0].address)
+        history = self.history.with_current_servers(lines, clock.wall_s())
         view = self._node.store.view()
-        has_changed = history is not self.memory
+        has_changed = history is not self.history
         return replace(history, cluster=view.cluster) if has_changed and view.term else history
 
     def _local_status(self, files: LoadedFiles) -> ServerStatus:
@@ -162,8 +162,8 @@ class PreviousServerMonitor:
 
     def _on_state_change(self) -> None:
         """Clear all waits as soon as this server is master or standby, before it grants a seat."""
-        if self.memory.awaited and self._node.is_in_production():
-            self._save_history(self.memory.with_waits_cleared())
+        if self.history.awaited and self._node.is_in_production():
+            self._save_history(self.history.with_waits_cleared())
             self._handle_statuses(self._statuses)
 
     def _handle_statuses(self, statuses: Sequence[ServerStatus]) -> None:
@@ -173,9 +173,9 @@ class PreviousServerMonitor:
         """
         node = self._node
         # Ignore servers that a reload dropped from the list while the probe was in flight.
-        self._statuses = [server for server in statuses if server.address in self.memory.former]
+        self._statuses = [server for server in statuses if server.address in self.history.former]
         local = self._local_status(node.files)
-        history = self._gate.update(local, self.memory, self._statuses, clock.elapsed_s())
+        history = self._gate.update(local, self.history, self._statuses, clock.elapsed_s())
         groups = self._gate.previous_servers
         self._record_running_servers(history, groups.running)
         reason = format_blocked_reason(self._gate.blocked_by)
@@ -224,20 +224,20 @@ class PreviousServerMonitor:
             master.step_down()
 
     def _save_history(self, history: ServerHistory) -> None:
-        if history != self.memory:
-            self.memory = history
+        if history != self.history:
+            self.history = history
             write_server_history(self._node.settings.state_dir, history)
         self._node.yields_to = self._gate.defers_to
 
 
-def ask_before_start(
+def probe_before_startup(
     state_dir: Path, files: LoadedFiles, *, is_running: bool
 ) -> PreviousServerGroups:
     """Probe the servers of earlier licenses to predict conflicts at the next startup. Blocks.
 
     If a server ``is_running`` in this state directory, it is ignored, because it would stop first.
     """
-    history = recall_servers(state_dir, files, clock.wall_s())
+    history = load_server_history(state_dir, files, clock.wall_s())
     statuses = asyncio.run(_probe_previous_servers(history, files))
     if is_running:
         local_addresses = read_server_history(state_dir).own_addresses

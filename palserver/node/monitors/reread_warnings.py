@@ -23,7 +23,7 @@ from palserver.node.node import ServerNode
 from palserver.state_dir.json_file import read_json, write_json
 
 SIGNERS_FILE = "signers.json"
-DENIED_NAME = "denied.json"
+DENIED_FILE = "denied.json"
 FORMAT_VERSION = 1
 
 Signers = Mapping[str, Sequence[str]]
@@ -44,14 +44,14 @@ class DenialRiskMonitor:
         """
         self._node = node
         self._signers_path = node.settings.state_dir / SIGNERS_FILE
-        self._denied_path = node.settings.state_dir / DENIED_NAME
+        self._denied_path = node.settings.state_dir / DENIED_FILE
         self._predicted_denials: dict[str, PredictedDenial] = {}
         self._saved_ids = set[str]()
         with suppress(OSError, ValueError, LookupError, TypeError):
             self._saved_ids = set(map(str, read_json(self._denied_path)["checkouts"]))
         # These are evaluated again once the seat table has been loaded.
         self._ids_to_recheck = set(self._saved_ids)
-        self._confirmed_signers = read_confirmed(node.settings.state_dir)
+        self._confirmed_signers = read_confirmed_signers(node.settings.state_dir)
         self._last_checkout_count = 0
 
     async def predict_denials(self, files: LoadedFiles) -> dict[str, PredictedDenial]:
@@ -176,7 +176,7 @@ class DenialRiskMonitor:
                 write_json(self._signers_path, {"version": FORMAT_VERSION, "signers": confirmed})
 
 
-def read_confirmed(state_dir: Path) -> dict[str, list[str]]:
+def read_confirmed_signers(state_dir: Path) -> dict[str, list[str]]:
     """Load the confirmed publisher keys by feature, or nothing if the file is unreadable."""
     try:
         stored = read_json(state_dir / SIGNERS_FILE)["signers"].items()

@@ -46,7 +46,7 @@ _find_logged_ports = re.compile(_LOG_LINE + rf"palserver/\S+ {LOG_LISTENING} (\d
 _match_hostid = re.compile(r"(?:[0-9a-f]{8,}|any|.*[= ].*)").fullmatch
 
 
-def recall_servers(state_dir: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
+def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
     """Load the list of previous servers and update it for the current license, without saving.
 
     Servers that the license no longer lists may still be granting its seats, so startup waits for
@@ -76,7 +76,7 @@ def recall_servers(state_dir: Path, files: LoadedFiles, wall_s: float) -> Server
     return replace(history, cluster=str(cluster or stored.cluster))
 
 
-def read_triad_cluster(state_dir: Path) -> str:
+def read_triad_cluster_id(state_dir: Path) -> str:
     """Return the cluster ID from a triad server's state directory, or empty if there is none."""
     return str(_read_triad_metadata(state_dir / SEATS_FILE).get("cluster", ""))
 

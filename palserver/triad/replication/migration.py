@@ -64,7 +64,7 @@ def migrate_to_triad(state_dir: Path) -> None:
         # Convert the seats to etcd rows, as a single write with a synthetic election token.
         write_id = WriteId(term=database.term, token=f"{database.cluster}-{database.term}")
         rows = SeatTableCache().apply_records(
-            list(database.records()), write_id, now=0.0, retired_id_ttl_s=0.0
+            list(database.records()), write_id, now=0.0, tombstone_ttl_s=0.0
         )
         for name in (HISTORY_FILE, HOSTS_FILE):
             snapshot_standalone_history(state_dir, name, database.cluster)

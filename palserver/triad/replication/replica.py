@@ -55,12 +55,12 @@ class SeatTableReplica:
     """
 
     def __init__(
-        self, etcd: EtcdClient, local_copy: LocalSeatTableCopy, retired_id_ttl_s: float
+        self, etcd: EtcdClient, local_copy: LocalSeatTableCopy, tombstone_ttl_s: float
     ) -> None:
         """Create a replica that has not loaded the seat table from etcd yet."""
         self._etcd = etcd
         self._local_copy = local_copy
-        self._tombstone_ttl_s = retired_id_ttl_s
+        self._tombstone_ttl_s = tombstone_ttl_s
         self._revision = 0  # The etcd revision from which to resume watching.
         # Identifies this server's attempts to restore etcd from the local copy after data loss.
         self._repair_tokens: deque[str] = deque(maxlen=MAX_HISTORY_TERMS)
@@ -176,7 +176,7 @@ class SeatTableReplica:
                     now = clock.elapsed_s()
                     write_id = last._replace(writes=last.writes + 1, op=batch[-1].version.op)
                     rows = cache.apply_records(
-                        batch, write_id, now, retired_id_ttl_s=self._tombstone_ttl_s
+                        batch, write_id, now, tombstone_ttl_s=self._tombstone_ttl_s
                     )
                     cache.table.prune_tombstones(before=now - self._tombstone_ttl_s)
                     # The write ID and key count let standbys detect missed watch events.

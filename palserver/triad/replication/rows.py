@@ -29,7 +29,7 @@ from palserver.model.seats import (
 from palserver.triad.replication.lineage import TABLE_PREFIX, WriteId
 
 HELD_PREFIX = TABLE_PREFIX + "held/"
-RETIRED_PREFIX = TABLE_PREFIX + "dead/"
+TOMBSTONES_PREFIX = TABLE_PREFIX + "dead/"
 
 MAX_WRITE_BYTES = 400_000
 """The size at which changes are split into multiple transactions.
@@ -77,7 +77,7 @@ class SeatTableCache:
                 # The row replaces whatever seats this checkout held before.
                 freed += self.table.plan_release(key[len(HELD_PREFIX) :], version)
                 held += _decode_seats(value) if value else ()
-            elif key.startswith(RETIRED_PREFIX):
+            elif key.startswith(TOMBSTONES_PREFIX):
                 ids = from_json(value) if value else ()
                 tombstones += [
                     CheckoutTombstone(id=checkout_id, version=version) for checkout_id in ids
@@ -89,7 +89,7 @@ class SeatTableCache:
         self.table.apply([*freed, *held, *tombstones], now)
 
     def apply_records(
-        self, records: Sequence[Record], write_id: WriteId, now: float, *, retired_id_ttl_s: float
+        self, records: Sequence[Record], write_id: WriteId, now: float, *, tombstone_ttl_s: float
     ) -> Rows:
         """Apply the master's changes in memory, and return the etcd keys to put or delete (None).
 
@@ -116,8 +116,8 @@ class SeatTableCache:
                 seats = self.table.seats_held_by(checkout_id)
                 rows[HELD_PREFIX + checkout_id] = _encode_seats(seats)
         if tombstones:
-            self._prune_tombstone_rows(rows, now, retired_id_ttl_s)
-            key = f"{RETIRED_PREFIX}{write_id.term:010}-{write_id.writes:012}"
+            self._prune_tombstone_rows(rows, now, tombstone_ttl_s)
+            key = f"{TOMBSTONES_PREFIX}{write_id.term:010}-{write_id.writes:012}"
             rows[key] = to_json(tombstones).encode()
             self._track_tombstone_row(key, len(tombstones), now)
         return rows
@@ -204,7 +204,9 @@ def split_rows(rows: Rows) -> Iterator[Rows]:
 def changes_to_replace(etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]) -> Rows:
     """Return the changes that make the seat table in etcd identical to the local copy."""
     keys = [
-        key for key in {**etcd_rows, **local_rows} if key.startswith((HELD_PREFIX, RETIRED_PREFIX))
+        key
+        for key in {**etcd_rows, **local_rows}
+        if key.startswith((HELD_PREFIX, TOMBSTONES_PREFIX))
     ]
     return {key: local_rows.get(key) for key in keys if local_rows.get(key) != etcd_rows.get(key)}
 
@@ -283,7 +285,7 @@ def _find_checked_in(
     """
     checked_in_ids: set[str] = set()
     for key, value in local_rows.items():
-        if key.startswith(RETIRED_PREFIX):
+        if key.startswith(TOMBSTONES_PREFIX):
             checked_in_ids.update(from_json(value))
     for key, value in etcd_rows.items():
         checkout_id = key.removeprefix(HELD_PREFIX).removeprefix(SUITE_PREFIX)

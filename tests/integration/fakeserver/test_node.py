@@ -169,7 +169,7 @@ async def served(
     driver = NodeDriver(
         node,
         disk=NodeStorage(folder, cluster="c", boot="b", fsync=False),
-        recorder=recorder or NodeLogWriter(folder),
+        log_writer=recorder or NodeLogWriter(folder),
         peers={Role.SECONDARY: address, Role.TERTIARY: address},
         peer_timeout_s=LIMIT_S,
     )
@@ -791,7 +791,7 @@ def test_records_leave_before_the_own_flush_and_answers_after_it(
 
             def flush(_disk: NodeStorage) -> None:
                 at_flush.append(
-                    ({kind for _, kind in driver._peers._links}, len(driver._response_callbacks))
+                    ({kind for _, kind in driver._peers._clients}, len(driver._response_callbacks))
                 )
 
             driver._disk.open_log(is_new=True)
@@ -816,11 +816,12 @@ def test_a_dead_heartbeat_connection_renews_the_others_to_this_peer(
     async def main() -> None:
         async with served(tmp_path) as (_, driver, _):
             of_secondary = [
-                driver._peers._link(Role.SECONDARY, kind) for kind in ("heartbeat", "append")
+                driver._peers._create_client(Role.SECONDARY, kind)
+                for kind in ("heartbeat", "append")
             ]
-            driver._peers._link(Role.TERTIARY, "append")
-            assert [link._doubt_s is None for link in of_secondary] == [False, True]
-            of_secondary[0]._when_renewed()
+            driver._peers._create_client(Role.TERTIARY, "append")
+            assert [link._stale_timeout_s is None for link in of_secondary] == [False, True]
+            of_secondary[0]._on_reconnected()
             assert renewed == of_secondary[1:]
 
     asyncio.run(main())

@@ -166,7 +166,7 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
 
 
 def test_check_takes_no_lock_that_a_starting_server_needs(server, command, monkeypatch):
-    monkeypatch.setattr("palserver.config.host.license_lock._lock", lock := Mock())
+    monkeypatch.setattr("palserver.config.host.license_lock._try_os_lock", lock := Mock())
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nstate-dir = new\n")
     assert command("check", "--config", ini)[0] == 0
     lock.assert_not_called()

@@ -150,7 +150,7 @@ def units(tmp_path_factory, monkeypatch):
 def test_the_account_of_a_service_is_made_and_gets_the_key(server, units, monkeypatch):
     """useradd is a stand-in. Files that others can read, or that lie elsewhere, stay root's."""
     key, accounts = order(server), {}
-    monkeypatch.setattr(account, "_find_id", accounts.get)
+    monkeypatch.setattr(account, "_find_uid", accounts.get)
     monkeypatch.setattr(subprocess, "run", lambda words, **_: accounts.update({words[-1]: 990}))
     server.license.chmod(0o644)
     (elsewhere := units / "access.txt").write_text("0123456789abcdef0123456789abcdef\n")

@@ -609,7 +609,7 @@ _ALL = (
     ),
     Mutation(
         rule="E2 after a loss, only later messages show that nothing is missing",
-        off=_attribute(DurableState, "_first_complete_term", lambda *_: LONG_AGO),
+        off=_attribute(DurableState, "_first_trusted_term", lambda *_: LONG_AGO),
         directed="late message",
     ),
     Mutation(
@@ -726,7 +726,7 @@ _ALL = (
     ),
     Mutation(
         rule="a refusal says when the request may still take effect",
-        off=_attribute(node, "_unconfirmed", lambda refused: refused),
+        off=_attribute(node, "_mark_indeterminate", lambda refused: refused),
         directed="lonely",
     ),
     Mutation(

@@ -165,7 +165,7 @@ class Year:
         assert site.warnings("files")
         self.check_out()
         self.restore_files()
-        site.run(site.admin.file_monitor.look())
+        site.run(site.admin.file_monitor.poll())
         assert not site.warnings("files")
 
     def restart(self):

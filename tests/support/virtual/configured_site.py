@@ -32,9 +32,9 @@ def site(ini):
 
 
 def look(site, after_s=0.0):
-    site.run(site.admin.file_monitor.look())
+    site.run(site.admin.file_monitor.poll())
     site.wait(after_s)
-    site.run(site.admin.file_monitor.look())
+    site.run(site.admin.file_monitor.poll())
     return " ".join(site.warnings("files"))
 
 

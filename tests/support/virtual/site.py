@@ -76,7 +76,7 @@ class Site:
         port = files.server.port
         self.node, self.admin = _create_node(self.settings, files, self._log, self._lock, port)
         self._serving = asyncio.create_task(self.node.run())
-        await self.admin.previous_servers.look()
+        await self.admin.previous_servers.poll()
         if not self.node.suspension_reason:
             await self.node.became_master.wait()
         await self.admin.check_startup_config()
@@ -90,7 +90,7 @@ class Site:
     async def _stop(self):
         node, self.node = self.node, None
         with closing(self._lock), closing(node.history), closing(node.events):
-            self.admin.change_warnings.note_stop()
+            self.admin.change_warnings.on_shutdown()
             node.stop()
             await self._serving
             await node.history.flush()

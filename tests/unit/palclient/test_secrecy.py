@@ -281,7 +281,7 @@ def test_a_preview_hides_a_key_in_a_license_line_or_a_rule(tmp_path):
         site.options.write_text(f"EXCLUDE F USER {PHRASE}\n")
         changes = site.run(site.admin.reread(preview=True))["changes"]
         assert "F: the new line has NOTICE=***." in changes
-        assert PHRASE not in str(asdict(site.admin.file_monitor.found))
+        assert PHRASE not in str(asdict(site.admin.file_monitor.disk_config))
 
 
 def test_the_advice_and_the_path_of_an_error_hide_a_key():

@@ -11,7 +11,7 @@ from palclient import ConfigError
 from palserver import cli
 from palserver.cli import run, settings_file
 from palserver.config.settings import Settings
-from palserver.node.monitors.config_files import GRACE_S
+from palserver.node.monitors.config_files import REREAD_GRACE_PERIOD_S
 from tests.support.virtual.configured_site import (
     ACCESS_KEY,
     ini,  # noqa: F401 - a fixture
@@ -121,7 +121,7 @@ def test_a_reread_applies_what_it_can_and_names_the_rest(site, ini):
     assert (site.take("b"), site.body["ttl_s"]) == (201, 120)
     assert "a restart: ttl, max-connections." in look(site, DAY_S)
     write(ini, "options = rules.txt")
-    assert look(site, GRACE_S) == ""
+    assert look(site, REREAD_GRACE_PERIOD_S) == ""
 
 
 @pytest.mark.parametrize("line", ["tll = 9", "tls-cert = missing.pem", "with-etcd = yes"])
@@ -143,9 +143,9 @@ def test_a_change_without_a_reread_is_warned_of_after_a_moment(site, ini, change
         "setting": lambda: write(ini, "alias = lic"),
     }[change]()
     assert look(site) == ""
-    assert "at the next restart" in look(site, GRACE_S)
+    assert "at the next restart" in look(site, REREAD_GRACE_PERIOD_S)
     site.run(site.admin.reread())
-    assert look(site, GRACE_S) == ""
+    assert look(site, REREAD_GRACE_PERIOD_S) == ""
 
 
 @pytest.mark.parametrize("preview", [True, False])

@@ -94,7 +94,7 @@ def test_machines_that_move_up_in_a_triad_are_not_said_to_change(site):
     def served(*numbers):
         lines = [ServerLine(host=f"lic{n}", hostid=f"ID{n}", key=f"{n}") for n in numbers]
         terms = group_line_fields(LicenseFile(servers=tuple(lines)))
-        return replace(site.admin.file_monitor.served, servers=str(numbers), terms=terms)
+        return replace(site.admin.file_monitor.active_config, servers=str(numbers), terms=terms)
 
     assert compare_configs(served(1, 2, 3), served(2, 3, 4), [], site.wall_s()).changes[1:] == [
         "SERVER 3: the new line has hostid ID4, not ID3; has key 4, not 3."

@@ -79,7 +79,7 @@ def test_the_old_files_end_the_warning(site, how):
 
 def test_the_holders_count_also_after_a_crash(site):
     site.start().take("a", version="2.0")
-    site.admin.change_warnings.note_stop = lambda: None
+    site.admin.change_warnings.on_shutdown = lambda: None
     edit(site, " 2.0 ", " 1.0 ")
     restart(site)
     assert "would lose F" in site.warnings("files")[0]
@@ -178,7 +178,7 @@ def test_a_new_name_that_was_only_reread_leaves_no_trace(site):
     assert "is a new address" not in " ".join(site.warnings("files"))
     edit(site, "27001", "27000")
     restart(site)
-    assert (site.warnings("files"), site.admin.previous_servers.memory.former) == ([], {})
+    assert (site.warnings("files"), site.admin.previous_servers.history.former) == ([], {})
 
 
 @pytest.mark.usefixtures("_nobody_answers")
@@ -210,7 +210,7 @@ def test_the_names_of_a_triad_are_not_new_to_a_member_that_has_just_served_alone
     site.start()
     site.wait(alone_s)
     restart(site)
-    single = site.admin.file_monitor.served
+    single = site.admin.file_monitor.active_config
     triad = replace(single, servers=f"{primary},27000@127.0.0.1,1@c")
     judged = site.run(site.admin._assess_reread(site.admin.file_monitor.plan, triad))
     assert any("is a new address" in each for each in judged.warnings) is is_new

@@ -33,7 +33,7 @@ def put(site, name, line, key=PUBLISHER):
 
 
 def warnings(site):
-    site.run(site.admin.file_monitor.look())
+    site.run(site.admin.file_monitor.poll())
     return " ".join(text for kind in ("license", "key", "files") for text in site.warnings(kind))
 
 

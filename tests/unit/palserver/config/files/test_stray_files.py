@@ -20,7 +20,7 @@ def site(tmp_path):
 
 
 def warnings(site):
-    site.run(site.admin.file_monitor.look())
+    site.run(site.admin.file_monitor.poll())
     return site.warnings("files")
 
 

@@ -32,8 +32,8 @@ from palserver.config.split_brain.startup_gate import (
     classify_previous_servers,
 )
 from palserver.model.requests import Status as StatusRequest
-from palserver.node.monitors.previous_servers import FORCE_IGNORED
-from palserver.node.monitors.state_inspection import recall_servers
+from palserver.node.monitors.previous_servers import FORCE_IGNORED_WARNING
+from palserver.node.monitors.state_inspection import load_server_history
 from palserver.store.seat_file import SeatDatabase
 from palserver.triad.election.missing_servers import MissingServerProber
 from palserver.triad.election.split_brain import is_unrelated_server
@@ -177,7 +177,7 @@ class Partners:
         """Change the answers, and let the server hear them."""
         self.answers = answers
         self.site.wait(RESTART_GRACE_S)
-        self.site.run(self.site.admin.previous_servers.look())
+        self.site.run(self.site.admin.previous_servers.poll())
         self.site.wait(0.25)
 
 
@@ -460,10 +460,12 @@ def test_check_asks_them_itself_beside_a_server_of_0_5_0(site, partners, monkeyp
 @pytest.mark.parametrize("triad, expected", [(TRIAD, "no-quorum"), ([B], 201)])
 def test_force_cannot_overrule_a_triad_that_names_this_server(site, partners, triad, expected):
     partners.answers = [status(B, triad, master=B)]
-    assert FORCE_IGNORED not in site.start().run(site.admin.reread())["warnings"]
+    assert FORCE_IGNORED_WARNING not in site.start().run(site.admin.reread())["warnings"]
     assert site.take("a") == "no-quorum"
     said = site.run(site.admin.reread(force=True))["warnings"]
-    assert [FORCE_IGNORED in each for each in (said, site.logged())] == [expected != 201] * 2
+    assert [FORCE_IGNORED_WARNING in each for each in (said, site.logged())] == [
+        expected != 201
+    ] * 2
     site.wait(0.25)
     assert site.take("a") == expected
     site.stop()
@@ -477,7 +479,7 @@ def test_an_address_that_leads_to_this_server_is_forgotten(site, partners):
 
 
 def recalled(site):
-    return recall_servers(site.settings.state_dir, load_files(site.settings), site.wall_s())
+    return load_server_history(site.settings.state_dir, load_files(site.settings), site.wall_s())
 
 
 @pytest.mark.parametrize("trace", ["masters", "member", "log"])

@@ -44,7 +44,7 @@ def seat(index, op, holder=None, text="{}"):
 def rows_of(records, stored=None, number=1):
     """Return the rows of one write."""
     return (stored or SeatTableCache()).apply_records(
-        records, WriteId(1, number), 0.0, retired_id_ttl_s=60
+        records, WriteId(1, number), 0.0, tombstone_ttl_s=60
     )
 
 
