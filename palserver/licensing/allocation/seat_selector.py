@@ -435,7 +435,8 @@ class SeatSelector:
     ) -> bool:
         """Whether the holder of ``seat`` can move from its license ``line`` to ``target``.
 
-        The move must not take any rights from the holder or from those who share the seat.
+        The target must cover the versions of the holder and of those who share the seat. It must
+        not expire sooner for them, except for leases that move to or from an overlapping order.
         ``vacated`` has the seats whose holders are already being moved.
         """
         grant = require_grant(seat)

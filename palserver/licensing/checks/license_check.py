@@ -47,8 +47,9 @@ def check_license_file(
 ) -> LicenseRejection | None:
     """Return the reason why this machine may not serve a license file, or None if it may.
 
-    The SERVER lines must be valid, one of them must match this machine, and no signed line may have
-    been modified. Syntax errors on other lines are tolerated; those lines just provide no seats.
+    The SERVER lines must be valid, and one must match this machine. If the file's signatures can be
+    verified, every FEATURE and PACKAGE line needs a valid one. Syntax errors outside the SERVER
+    lines are tolerated; such lines just provide no seats.
     """
     if license_file.server_errors:
         return _check_server_lines(license_file)

@@ -156,7 +156,7 @@ class OptionRules:
         return None
 
     def check_borrow_access(self, feature: str, holder: Holder) -> ApiResponse | None:
-        """Return an error if EXCLUDE_BORROW or INCLUDE_BORROW forbids this holder to borrow."""
+        """Return an error if EXCLUDE_BORROW or INCLUDE_BORROW bars this holder from borrowing."""
         return self._check_access_lists(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
 
     def max_borrow_s(self, feature: str) -> float:

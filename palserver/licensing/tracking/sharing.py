@@ -61,8 +61,8 @@ def group_name(feature: str, line: PoolLine, holder: Mapping[str, object]) -> st
     """
     if line.shared_by is None:
         return ""
-    # Older servers let any checkout up to the hashed version join the group. Naming it after a 2.0
-    # line would therefore let users run 2.0 on the group's 1.0 seats.
+    # Older releases let any checkout up to the hashed version join the group, so naming it after a
+    # 2.0 line would let users run 2.0 on the group's 1.0 seats.
     key = ascii((feature, line.version, line.suite, _sharing_key(line.shared_by, holder)))
     return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
 
