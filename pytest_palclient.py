@@ -87,15 +87,18 @@ def _triad_cache() -> Iterator[TriadCache]:
 
 
 @pytest.fixture
-def _own_state(
+def _isolated_state_dir(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[None]:
-    """Give the test and its subprocesses an empty state directory, unless it has set its own."""
+    """Point the client at an empty state directory, to isolate the test from the user's data.
+
+    A state directory that the test suite has chosen itself is left in place.
+    """
     with pytest.MonkeyPatch.context() as patch:
-        location_at_startup = vars(request.config)["fakeserver_state"]
+        location_at_startup = vars(request.config)["fakeserver_initial_state_dir"]
         if _get_state_location() == location_at_startup:
             directory = str(tmp_path_factory.mktemp("state"))
-            # Restore it again after all teardown, in case ``monkeypatch`` reinstates our value.
+            # The test's ``monkeypatch`` may reinstate our value, so restore again after teardown.
             restore = partial(_restore_state, directory, os.environ.get(STATE_VARIABLE))
             vars(request.node)["fakeserver_restore"] = restore
             patch.setenv(STATE_VARIABLE, directory)
@@ -124,7 +127,7 @@ def _get_state_location() -> str | None:
 
 @pytest.fixture
 def triad(
-    request: pytest.FixtureRequest, _triad_cache: TriadCache, _own_state: None
+    request: pytest.FixtureRequest, _triad_cache: TriadCache, _isolated_state_dir: None
 ) -> Iterator[FakeTriad]:
     """A running fake triad with a master, no seats in use and no faults.
 
@@ -148,8 +151,8 @@ def triad(
             _triad_cache.stalls.explain, float(heartbeat_s), is_from_marker=is_from_marker
         )
         # Saved for pytest_runtest_makereport, which reports failures and restores the environment.
-        vars(request.node)["fakeserver_watchers"] = leak_detector, explain_stall
-        vars(request.node)["palclient_hidden"] = hide_mismatched_variables(
+        vars(request.node)["fakeserver_failure_hooks"] = leak_detector, explain_stall
+        vars(request.node)["palclient_hidden_env"] = hide_mismatched_variables(
             vars(request.config)[_INHERITED_KEY], leak_detector.triad, settings.get("access_key")
         )
         yield leak_detector.triad
@@ -167,11 +170,12 @@ def local_license(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
-    _own_state: None,
+    _isolated_state_dir: None,
 ) -> LocalLicenses:
     """An issuer of node-locked licenses and trials. Each test starts with no trial history.
 
-    If the test also has a signed ``triad``, both use the same publisher key.
+    If the test also has a signed ``triad``, both sign their licenses with the same key, so one
+    client can verify either.
     """
     _require_packages()
     from fakeserver.local_licenses import LocalLicenses
@@ -208,7 +212,8 @@ def _ensure_registered(pluginmanager: pytest.PytestPluginManager) -> None:
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     """Add ``--triad-heartbeat`` and its ini option."""
-    # pytest fails to start if it loads a module again under its other name.
+    # This plugin can be loaded by entry point or by module name. Block whichever name is unused,
+    # because pytest fails to start if it registers a plugin twice.
     for name in (_ENTRY_POINT, __name__):
         if not pluginmanager.has_plugin(name):
             pluginmanager.set_blocked(name)
@@ -239,12 +244,13 @@ def pytest_configure_node(node: Any) -> None:
 
 
 def _find_inherited_settings(config: pytest.Config) -> dict[str, str]:
-    """Return the connection settings that pytest inherited from the shell."""
+    """Return the connection variables that came from the shell rather than the test suite."""
+    # They are normally recorded at startup, by the xdist controller or by this process.
     for source in (getattr(config, "workerinput", {}), vars(config)):
         if _INHERITED_KEY in source:
             return dict(source[_INHERITED_KEY])
-    # A conftest.py has loaded the plugin, and may have set variables first. Only Linux has a record
-    # of the initial environment; elsewhere, hide nothing rather than the project's own values.
+    # The plugin was loaded late, by a conftest.py that may already have changed os.environ. Only
+    # Linux exposes the initial environment; elsewhere, assume that nothing was inherited.
     try:
         initial = os.fsdecode(Path("/proc/self/environ").read_bytes())
     except OSError:
@@ -256,7 +262,7 @@ def _find_inherited_settings(config: pytest.Config) -> dict[str, str]:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker, and record the developer's own settings and state directory."""
     _read_heartbeat_s(config)  # Report an invalid value before any test runs.
-    vars(config)["fakeserver_state"] = _get_state_location()
+    vars(config)["fakeserver_initial_state_dir"] = _get_state_location()
     vars(config)[_INHERITED_KEY] = _find_inherited_settings(config)
     config.addinivalue_line(
         "markers",
@@ -282,13 +288,13 @@ def pytest_runtest_makereport(
         from fakeserver.fixtures.failure_report import format_journal
 
         report.sections.append(("Journal of the triad", format_journal(triad)))
-    if report.failed and (watchers := vars(item).get("fakeserver_watchers")):
-        leak_detector, explain_stall = watchers
+    if report.failed and (failure_hooks := vars(item).get("fakeserver_failure_hooks")):
+        leak_detector, explain_stall = failure_hooks
         leak_detector.on_test_failed()
         if advice := explain_stall():
             _add_stall_section(report, advice)
     if call.when == "teardown":
-        vars(item).pop("fakeserver_watchers", None)
+        vars(item).pop("fakeserver_failure_hooks", None)
         _restore_environment(item)
 
 
@@ -308,5 +314,5 @@ def _restore_environment(item: pytest.Item) -> None:
     """
     if restore := vars(item).pop("fakeserver_restore", None):
         restore()
-    for name, value in vars(item).pop("palclient_hidden", {}).items():
+    for name, value in vars(item).pop("palclient_hidden_env", {}).items():
         os.environ.setdefault(name, value)

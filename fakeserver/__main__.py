@@ -69,6 +69,7 @@ def _run_network_node(options: argparse.Namespace) -> int:
     if not options.tls_ca:
         network.require_shared_secret()
     config = _load_triad_config(options)
+    # The license identifies each server by its address and a host ID, such as a MAC address.
     hostids = network.list_local_hostids(options.hostid or ())
     host = network.find_local_host(config, hostids, options.node)
     settings = _build_node_settings(options, config, host.role.value)
@@ -139,17 +140,17 @@ def _resolve_cluster_and_state_dir(
     from palclient.directories import find_state_directory
 
     server_list = ",".join(sorted(server_names)) if options.license else options.triad
-    # Hash the server list, so that separately started nodes agree on the ID of a new cluster. A
-    # node that joins an existing cluster adopts its peers' ID instead.
-    initial_id = options.cluster or sha256(server_list.encode("utf-8")).hexdigest()[:32]
-    state_dir = Path(options.state_dir or find_state_directory("fakeserver") / initial_id / role)
+    # Hash the server list, so that separately started nodes agree on the ID of a new cluster.
+    # (A node that joins an existing cluster later adopts its peers' ID.)
+    default_id = options.cluster or sha256(server_list.encode("utf-8")).hexdigest()[:32]
+    state_dir = Path(options.state_dir or find_state_directory("fakeserver") / default_id / role)
     if not (options.state_dir or options.cluster):
         # Replacing a server changes the hash, so also search the other state directories.
         local_name = server_names[ROLES.index(role)]
         license_file = str(Path(options.license).absolute()) if options.listen else None
         state_dir = find_state_dir(state_dir, local_name, server_names, license_file)
         record_servers(state_dir, local_name, server_names)
-    cluster_id = options.cluster or read_cluster_id(state_dir) or initial_id
+    cluster_id = options.cluster or read_cluster_id(state_dir) or default_id
     return cluster_id, state_dir
 
 

@@ -46,18 +46,18 @@ def add_triad_arguments(parser: argparse.ArgumentParser) -> None:
         "--no-primary-is-master",
         dest="primary_is_master",
         action="store_false",
-        help="do not make the primary the master again when it recovers",
+        help="do not fail back to the primary when it recovers",
     )
     parser.add_argument(
         "--grants",
         choices=GRANT_MODES,
         default=GRANT_MODES[0],
-        help="whether a new master inherits all grants or starts empty, as in FLEXnet",
+        help="whether checkouts survive a failover or are lost, as they are in FLEXnet",
     )
     parser.add_argument(
         "--state-dir",
         metavar="DIR",
-        help="directory for state and logs (default: a temporary directory)",
+        help="directory for state and logs (default: a temporary directory, deleted on exit)",
     )
     parser.add_argument(
         "--access-key",

@@ -58,7 +58,7 @@ class Control:
     """
 
     def __init__(self, triad: FakeTriad, *, port: int = 0) -> None:
-        """Bind the control API's port. The server thread starts in ``__enter__``."""
+        """Bind the HTTP server that controls a test cluster. ``__enter__`` starts its thread."""
         self.acts = ControlActions(triad)
         self._updates = DashboardBroadcaster(triad)
         try:
@@ -141,17 +141,17 @@ class ControlActions:
             case "POST", "reset":
                 self._triad.reset()
             case "POST", "reread":
-                self._triad.reread()
+                self._triad.reread()  # Reload the options file.
             case "POST", "heal":
-                self._triad.heal()
+                self._triad.heal()  # Clear all injected faults.
             case "PUT", "faults", name:
                 # Inject the fault on every node.
                 self._triad.play(name, **body)
             case "DELETE", "faults", name:
                 for node in self._triad.nodes:
                     node.heal(name, body.get("target", ""))
-            case (("PUT" | "DELETE"), "links", a, b):
-                self._update_link(method, a, b, body)
+            case (("PUT" | "DELETE"), "links", role, peer_role):
+                self._update_link(method, role, peer_role, body)  # Partition or reconnect them.
             case _:
                 raise _not_found_error(method, parts)
         return self._describe_triad()

@@ -57,7 +57,10 @@ class FakeNode(FaultMethods):
         note: Callable[[Entry], object],
         credentials: TriadCredentials,
     ) -> None:
-        """Wrap a node's process. ``note`` logs test actions, such as a kill, to the journal."""
+        """Wrap a server process, so that a test can stop it and inject faults into it.
+
+        ``note`` is a callback that records each such action in the cluster's event journal.
+        """
         self._process = process
         self._append_to_journal = note
         self._credentials = credentials
@@ -176,7 +179,7 @@ class FakeNode(FaultMethods):
         if not self._process.is_running or self._process.is_paused:
             return lambda: None
         try:
-            # Send the request as a command, since faults do not affect commands.
+            # Use the node's control channel, which faults do not affect.
             command_id = self._process.send("look", path=path)
         except FakeTriadError:  # The node has exited.
             return lambda: None

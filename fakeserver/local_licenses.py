@@ -82,9 +82,9 @@ class LocalLicenses:
     def move_clock(self, *, days: float) -> None:
         """Move this process's date forward, or backward with a negative value, to test expiry.
 
-        A node-locked license or borrowed seat that runs out as a result has expired when the call
-        returns. A lease on such a license has also switched to its next license source, which may
-        block on a request.
+        Node-locked licenses and borrowed seats that run out expire before this returns. A lease
+        whose node-locked license expires falls back to its next source, such as a server, so this
+        may block on a request.
         """
         self._clock_offset_s += days * 86_400
         sessions = [

@@ -101,7 +101,7 @@ class InProcessNode:
         """Queue a command for the node without waiting. Return the ID to pass to ``receive``."""
         runner = self._require_runner()
         command_id = next(self._command_ids)
-        if runner.commands is None:
+        if runner.commands is None:  # Startup has not completed.
             raise node_error(self.settings, "is down.")
         if runner.exited.is_set:
             raise node_error(self.settings, f"has exited. {self.exit_message}")
@@ -235,7 +235,7 @@ class InProcessNodeRunner:
             self._listener,
             faults=self._faults,
             on_ready=self.ready.set,
-            on_open=partial(setattr, self, "commands"),
+            on_open=partial(setattr, self, "commands"),  # Stores the node's command handler.
             crash=self.kill,
         )
         node_task = asyncio.create_task(coroutine, name="node")

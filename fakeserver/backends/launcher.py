@@ -127,9 +127,9 @@ class TriadLauncher:
         return reset_at_s
 
     def _restart_election(self, nodes: Sequence[NodeBackend], term: int) -> None:
-        """Reset the suspended ``nodes`` to ``term``, and wait for a master if they have a quorum.
+        """Restart suspended nodes in a new election term, and wait for a master, given a quorum.
 
-        The primary should win, as it does on a first start, so the secondary's vote is delayed.
+        Tests expect the primary to win, as on a first start, so the secondary's vote is delayed.
         """
         primary = next((node for node in nodes if node.settings.role == "primary"), None)
         delays_s = {"secondary": primary.settings.heartbeat_s if primary else 0.0}

@@ -231,7 +231,7 @@ def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> T
 def _resolve_license_paths(license_file: LicenseFiles) -> list[str]:
     paths = [license_file] if isinstance(license_file, str | os.PathLike) else list(license_file)
     if len(paths) not in {1, 3}:
-        raise ValueError(f"license_file must be one file or one per node, got {len(paths)}.")
+        raise ValueError(f"license_file must be one file or one per node, got {len(paths)} files.")
     return [str(Path(path).absolute()) for path in paths]
 
 

@@ -90,8 +90,8 @@ def _before_barrier(_event: events.Event, effects: Sequence[events.Effect]) -> i
 def _mid_barrier(_event: events.Event, effects: Sequence[events.Effect]) -> int | None:
     """Find the point at which to crash a new master that is partway through taking over.
 
-    Its first log entry, the barrier, is on disk but not yet replicated. Returns the index of the
-    effect that sends the entry to a peer, or None.
+    ``effects`` are the I/O actions that the node is about to perform. If they write its first log
+    entry (the barrier), return the index of the action that replicates it, or else None.
     """
     if _find_index(effects, lambda effect: isinstance(effect, events.AppendRecords)) is None:
         return None

@@ -80,7 +80,7 @@ class FaultyRequestHandler:
         request = call.request
 
         def respond_or_drop(response: Answer | codec.Refused) -> None:
-            # These callbacks count the responses that they drop, so call them only once.
+            # ``loses_reply`` counts the responses it drops, so call it only once per response.
             for behavior in self.behaviors:
                 if behavior.loses_reply and behavior.loses_reply(request):
                     return
@@ -89,7 +89,7 @@ class FaultyRequestHandler:
         if self.is_silent:
             return None
         for behavior in self.behaviors:
-            if behavior.answer:
+            if behavior.answer:  # This fault may respond in place of the node.
                 substitute = behavior.answer(request, self._node.status())
                 if substitute is not None:
                     respond_or_drop(substitute)
@@ -201,10 +201,10 @@ class FaultInjector:
         await self._apply({fault: previous[fault] for fault in remaining})
         cleared = [previous[fault] for fault in previous if fault not in remaining]
         for behavior in cleared:
-            if behavior.filled:
+            if behavior.filled:  # It took all of a feature's free seats.
                 feature = behavior.filled[0]
                 await self._holders.release_filled(feature)
-            if behavior.second_seat:
+            if behavior.second_seat:  # It counted checkouts twice.
                 await self._holders.release_duplicates()
 
     async def reset(self) -> None:
@@ -228,16 +228,17 @@ class FaultInjector:
     async def _apply(self, active: dict[Fault, Behavior]) -> None:
         """Reconfigure the node's network, credentials, clock and disk for this set of faults.
 
-        If several faults override the same setting, the oldest wins.
+        ``active`` maps each injected fault to its effects. If several faults override the same
+        setting, the oldest wins.
         """
         self._active = active
         behaviors = tuple(active.values())
         self._node.filter = build_peer_filter(behaviors)
         self._apply_to_http(behaviors)
-        signing = _first_set(behavior.signing for behavior in behaviors)
-        tls = _first_set(behavior.tls for behavior in behaviors)
+        signing = _first_override(behavior.signing for behavior in behaviors)
+        tls = _first_override(behavior.tls for behavior in behaviors)
         self._set_credentials(signing, tls)
-        self._node.failpoint = _first_set(behavior.failpoint for behavior in behaviors)
+        self._node.failpoint = _first_override(behavior.failpoint for behavior in behaviors)
         rates = [behavior.clock_rate for behavior in behaviors if behavior.clock_rate != 1.0]
         self._node.set_clock_rate(rates[0] if rates else 1.0)
         await self.port.set_state(_strictest_port_state(behaviors))
@@ -246,17 +247,22 @@ class FaultInjector:
         self._node.handle(Expired(features=expired))
 
     def _apply_to_http(self, behaviors: tuple[Behavior, ...]) -> None:
-        """Hook into the HTTP server only while a fault needs it, to keep the normal path fast."""
-        old_hooks = {fault.deliver for fault in self._faulty_handler.behaviors if fault.deliver}
+        """Install or remove the HTTP server hooks through which faults alter its traffic.
+
+        A hook is only installed while a fault needs it, to keep the normal path fast.
+        """
+        old_transforms = {
+            fault.deliver for fault in self._faulty_handler.behaviors if fault.deliver
+        }
         self._faulty_handler.behaviors = behaviors
         is_silent = self._faulty_handler.is_silent  # All client traffic is dropped.
         hook_requests = is_silent or any(map(_intercepts_requests, behaviors))
         self._server.endpoint = self._faulty_handler if hook_requests else self._node_handler
-        new_hooks = {fault.deliver for fault in behaviors if fault.deliver}
-        hook_responses = is_silent or new_hooks or self._node.filter.delay
+        new_transforms = {fault.deliver for fault in behaviors if fault.deliver}
+        hook_responses = is_silent or new_transforms or self._node.filter.delay
         self._server.send_hook = self._faulty_transport.send if hook_responses else None
         # When a delivery fault such as latency is cleared, send the responses it was holding.
-        if old_hooks - new_hooks:
+        if old_transforms - new_transforms:
             self._faulty_transport.flush()
 
 
@@ -266,7 +272,7 @@ def _intercepts_requests(behavior: Behavior) -> bool:
     )
 
 
-def _first_set(values: Iterable[T | None]) -> T | None:
+def _first_override(values: Iterable[T | None]) -> T | None:
     return next(filter(None, values), None)
 
 

@@ -86,10 +86,9 @@ class SyntheticSeatHolder:
         return 0, 0
 
     async def _keep_pool_full(self, feature: str, checkout_id: str) -> None:
-        """Hold all free seats of a feature, so that real clients are denied.
+        """Simulate an exhausted license by holding all free seats of a feature.
 
-        Seats are checked out in batches. Existing batches are renewed, and missing ones are
-        created.
+        Seats are held in batches. Renew each batch, and check out any that the server is missing.
         """
         total, free = await self._count_seats(feature)
         batch_ids = _build_batch_ids(checkout_id, total)
