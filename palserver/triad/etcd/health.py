@@ -7,7 +7,7 @@ import logging
 import math
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from palserver import clock
@@ -102,6 +102,14 @@ class EtcdHealthMonitor:
     def _connectivity_advice(self) -> str:
         return connectivity_advice(self._etcd.urls, is_managed=self.is_managed)
 
+    def _unreachable_advice(self, errors: Iterable[str]) -> str:
+        if not any(_AVAILABILITY_ERROR.search(error) for error in errors):
+            return "Check the etcd addresses and certificates."
+        if self.is_managed:
+            return self._connectivity_advice()
+        # A wrong port, scheme or client certificate can look like a member that is down.
+        return f"{self._connectivity_advice()} Also check the etcd addresses and certificates."
+
     def _explain_outage(self) -> str:
         """Return the most specific known cause of the failed poll, and its most likely fix."""
         unreachable = self._unreachable_members()
@@ -118,9 +126,7 @@ class EtcdHealthMonitor:
             # Until its first quorum, a member accepts connections but does not respond.
             if unreachable.get(self.local_url, "").startswith(TIMEOUT_PREFIX):
                 return no_quorum
-            if any(_AVAILABILITY_ERROR.search(error) for error in unreachable.values()):
-                return f"Cannot reach any etcd member. {advice}"
-            return "Cannot reach any etcd member. Check the etcd addresses and certificates."
+            return f"Cannot reach any etcd member. {self._unreachable_advice(unreachable.values())}"
         if self.last_error.startswith(TIMEOUT_PREFIX):
             return f"etcd is slow or has no quorum. {advice} Also check the disks and network."
         return f"etcd is unavailable: {self.last_error}."

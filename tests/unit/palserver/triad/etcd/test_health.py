@@ -109,6 +109,13 @@ def test_the_cause_of_an_outage(own, faults, start):
     assert "delete" not in warnings
 
 
+def test_an_unreachable_external_etcd_may_be_misconfigured():
+    health = checked(REFUSED, REFUSED, REFUSED)
+    health.is_managed = False
+    assert "port 2379" in health.outage_cause
+    assert "addresses and certificates" in health.outage_cause
+
+
 def test_members_with_the_same_error_share_one_warning():
     [warning] = checked({}, SILENT, SILENT, last_error="").warnings()
     assert f"{URLS[1]}, {URLS[2]}" in warning
