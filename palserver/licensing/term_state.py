@@ -161,7 +161,7 @@ class MasterTermState:
         """Reset the expiry timer of a lease or queue entry to one TTL from ``now``.
 
         For a borrowed seat, the TTL starts when the borrow period ends, because the borrower's
-        clock may be behind (B5).
+        clock may be behind (rule B5 in high-availability.md).
         """
         borrow_period_s = grant.borrowed_until - grant.granted_at
         borrow_end = grant.borrowed_until - self.config.safe_epoch_s  # Unix to monotonic time.

@@ -212,7 +212,7 @@ class SeatAllocator:
         if not can_take_over(request, grant):
             return None
         licensed = self._licensed_spans(feature)
-        if not self._fits_license_after_conversion(request, grant, licensed):
+        if not self._has_room_for_takeover(request, grant, licensed):
             return None
         # No additional seat is taken, so MAX only denies a holder who is already over the limit.
         if error := self._check_usage_limits(replace(request, count=0)):
@@ -242,19 +242,20 @@ class SeatAllocator:
             request=request, seat_indexes=indexes, relocations=relocations, group=group
         )
 
-    def _fits_license_after_conversion(
-        self, request: Checkout, replaced: SeatGrant, licensed: list[SeatSpan]
+    def _has_room_for_takeover(
+        self, request: Checkout, old_grant: SeatGrant, licensed: list[SeatSpan]
     ) -> bool:
-        """Whether the license has room for ``request`` once ``replaced`` has released its seats.
+        """Whether the license has room for ``request`` to take over the seats of ``old_grant``.
 
-        This can be false after a license shrinks: if 5 seats are held and the new license has only
-        3, releasing one does not make a seat available.
+        A takeover, such as borrowing a leased seat, needs no extra seats. It still fails if the
+        license has shrunk: with 5 seats held and only 3 licensed, releasing one frees nothing.
         """
-        group_owner = self.groups.owner(replaced.group)
-        grant = require_grant(group_owner) if group_owner else replaced
+        # If several checkouts share the seats, their group's owner holds them.
+        group_owner = self.groups.owner(old_grant.group)
+        grant = require_grant(group_owner) if group_owner else old_grant
         # Other checkouts may keep sharing these seats, so check for the highest version in use.
         versions = [version for version, _ in self.groups.group_usage_by_version(grant)]
-        if self.groups.count_members(replaced.group):
+        if self.groups.count_members(old_grant.group):
             request = replace(request, version=max(request.version, *versions, key=version_key))
         counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, None)
         counter.count_as_free(grant)
@@ -377,7 +378,7 @@ class SeatAllocator:
             )
         ]
         for owner, group_spans in joinable_groups:
-            if self._group_seats_suffice(request, owner, group_spans):
+            if self._can_share_existing_seats(request, owner, group_spans):
                 group = require_grant(owner).group
                 return SeatAllocation(
                     request=request, seat_indexes=[], group=group, group_owner=owner
@@ -396,20 +397,20 @@ class SeatAllocator:
             return replace(allocation, group=group)
         return allocation
 
-    def _group_seats_suffice(
+    def _can_share_existing_seats(
         self, request: Checkout, owner: SeatRecord, eligible: list[SeatSpan]
     ) -> bool:
-        """Whether a checkout can share the seats that a group's ``owner`` holds, without changes.
+        """Whether a checkout can simply share the seats of ``owner``, using no extra capacity.
 
-        Seats count against the license by the version that runs on them. A group that only runs 1.0
-        therefore does not suffice for 2.0, even if its seat is licensed for 2.0: the caller must
-        first check that the license has room for another 2.0 user.
+        Usage is counted by the software version that runs on each seat. Starting 2.0 on a seat that
+        only runs 1.0 would add a 2.0 user, which the license may not allow, so such seats do not
+        qualify. ``eligible`` has the seat ranges that the checkout may use.
         """
         grant = require_grant(owner)
         licensed = self._licensed_spans(request.feature)
         ineligible_lines = [span.line for span in licensed if span not in eligible]
         if request.id.startswith(SUITE_PREFIX) and ineligible_lines:
-            # Suite seats are stored without a version, so check their indexes instead.
+            # Seats of a suite (a product bundle) have no version, so check their indexes instead.
             held = self.table.seats_held_by(grant.id)
             return sum(_contains_seat(eligible, seat.index) for seat in held) >= request.count
         older_lines = [

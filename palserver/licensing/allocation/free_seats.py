@@ -147,7 +147,9 @@ class FreeSeatCounter:
         requested = version_key(version)
         # For each older licensed version, the users above it must fit on the seats above it.
         limits = (
-            self._count_unused_above(older, older) for older in self._versions if older < requested
+            self._spare_seats_above_version(older, older)
+            for older in self._versions
+            if older < requested
         )
         return min(limits, default=None)
 
@@ -172,7 +174,9 @@ class FreeSeatCounter:
         # reduce the seats available to leases.
         excess = 0
         if not is_borrow:
-            excess = max(0, *(-self._count_unused_above(None, floor) for floor in borrow_floors))
+            excess = max(
+                0, *(-self._spare_seats_above_version(None, floor) for floor in borrow_floors)
+            )
 
         # Each pair of version floors is a capacity constraint: the holders above the floors must
         # fit on the seats above them. The tightest constraint that includes this request applies.
@@ -182,15 +186,18 @@ class FreeSeatCounter:
             for borrow_floor in borrow_floors:
                 request_floor = borrow_floor if is_borrow else lease_floor
                 if borrow_floor < lease_floor and requested > request_floor:
-                    free = min(free, self._count_unused_above(lease_floor, borrow_floor) + excess)
+                    free = min(
+                        free, self._spare_seats_above_version(lease_floor, borrow_floor) + excess
+                    )
         return free
 
-    def _count_unused_above(
+    def _spare_seats_above_version(
         self, lease_floor: _VersionKey | None, borrow_floor: _VersionKey
     ) -> int:
-        """Return the spare capacity above a version: the seats licensed minus the seats in use.
+        """Return licensed seats minus used seats, counting only versions newer than a floor.
 
-        It is negative if oversubscribed: two 2.0 seats and three users of 2.0 give -1 above 1.0.
+        Newer versions cannot run on older seats, so this limits how many more of them can start.
+        For example, with three 2.0 seats and two users of 2.0, a floor of 1.0 gives 1.
 
         Args:
             lease_floor: The exclusive lower version bound for regular leases, and for license lines

@@ -248,7 +248,7 @@ class SeatSelector:
                 vacated=set(self.reusable_indexes),
                 assigned=set(indexes),
             )
-            for index, moves in islice(self._free_seats_by_relocation(search), missing):
+            for index, moves in islice(self._obtain_seats_by_relocation(search), missing):
                 indexes.append(index)
                 relocations += moves
         return (sorted(indexes), relocations) if len(indexes) == count else None
@@ -282,10 +282,14 @@ class SeatSelector:
                 capacity[group] -= 1
                 yield index
 
-    def _free_seats_by_relocation(
+    def _obtain_seats_by_relocation(
         self, search: _RelocationSearchState
     ) -> Iterator[tuple[int, list[SeatRelocation]]]:
-        """Yield ``(seat index, required moves)`` for seats obtainable by moving other holders."""
+        """Yield ``(seat index, required moves)`` for seats obtainable by moving other holders.
+
+        This is the fallback when no suitable seat is free. For example, moving a user of version
+        1.0 from a 2.0 seat to a free 1.0 seat makes room for a checkout of 2.0.
+        """
         # First, take over held seats whose holders can move to another license line.
         for moves in self._iter_relocation_chains(self.eligible, set(self.eligible), search):
             vacated_seat = moves[0].seat
@@ -296,7 +300,7 @@ class SeatSelector:
         # Moving one of their holders to an unrelated license line unblocks one seat.
         for span in self.eligible:
             for index in self._iter_unassigned_seats(span, search):
-                unblocking_moves = self._claim_capacity(span, set(self.eligible), search)
+                unblocking_moves = self._claim_shared_capacity(span, set(self.eligible), search)
                 if unblocking_moves is None:
                     break
                 search.assigned.add(index)
@@ -311,14 +315,14 @@ class SeatSelector:
         )
         return (index for index in free if index not in search.assigned)
 
-    def _claim_capacity(
+    def _claim_shared_capacity(
         self, span: SeatSpan, visited: set[SeatSpan], search: _RelocationSearchState
     ) -> list[SeatRelocation] | None:
-        """Count one more seat of ``span`` against the limit that overlapping orders share.
+        """Reserve room for one seat of ``span`` under a seat limit shared with other ranges.
 
-        For example, purchase orders for two 1.0 seats and one 2.0 seat allow only two seats at a
-        time. If both 1.0 seats are held, the 2.0 seat is usable only after a holder has moved to an
-        unrelated license line (one that is not in ``visited``).
+        Overlapping purchase orders share a limit: orders for two 1.0 seats and one 2.0 seat allow
+        only two users at a time. If the limit is reached, make room by moving a holder to a seat
+        range that is outside the limit and not yet ``visited``.
 
         Return the required moves, usually an empty list, or None if too few holders can move.
         """
@@ -378,7 +382,7 @@ class SeatSelector:
         for index, seat in zip(free_indexes, movable_seats, strict=False):
             search.vacated.add(seat.index)
             # If the target shares a seat limit with other ranges, more holders may have to move.
-            extra_moves = self._claim_capacity(target, visited, search)
+            extra_moves = self._claim_shared_capacity(target, visited, search)
             if extra_moves is None:
                 search.vacated.remove(seat.index)  # Backtrack.
                 return
@@ -441,7 +445,7 @@ class SeatSelector:
         """
         grant = require_grant(seat)
         has_overlap = bool(line.overlap_group or target.overlap_group)
-        if not self._is_compatible(target, grant, allow_suites=has_overlap):
+        if not self._can_host_grant(target, grant, allow_suites=has_overlap):
             return False
         # The checkout already takes over the seats of the group it joins. Do not assign them twice.
         if grant.group and grant.group == self.joined_group:
@@ -467,10 +471,11 @@ class SeatSelector:
                 return True
         return target.until_s >= min(needed_until, line.until_s)
 
-    def _is_compatible(self, line: PoolLine, grant: SeatGrant, *, allow_suites: bool) -> bool:
-        """Whether a license line supports a grant's version, borrowing and suite (product bundle).
+    def _can_host_grant(self, line: PoolLine, grant: SeatGrant, *, allow_suites: bool) -> bool:
+        """Whether a checkout's ``grant`` would remain valid if moved to a seat on license ``line``.
 
-        Seats of suites and their components only qualify if ``allow_suites`` is set.
+        The line must cover its version, allow borrowing if it is borrowed, and belong to the same
+        suite (product bundle). Seats that involve a suite only move if ``allow_suites`` is set.
         """
         if not self._covers_grant(line, grant):
             return False

@@ -57,7 +57,7 @@ def _limit_to_write_capacity(state: MasterTermState, ids: tuple[str, ...]) -> tu
     Each released seat adds a record to the write backlog. Once the backlog is full, stop at the
     next multi-seat checkout; the client must retry the remaining IDs.
     """
-    backlog = 0
+    backlog = 0  # Fetched lazily, since single-seat check-ins are always accepted.
     for index, checkout_id in enumerate(ids):
         seat = state.table.first_seat(checkout_id)
         if seat and seat.grant and seat.grant.count > 1:

@@ -109,7 +109,7 @@ class OptionRules:
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
         # MAX rules for ALL_USERS or ALL_GROUPS, by feature. They need each client's groups.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
-        for rule in filter(self._covers_version, options.enforced_rules):
+        for rule in filter(self._applies_to_licensed_version, options.enforced_rules):
             self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
             if rule.limits_each:
                 self._default_max_rules.setdefault(rule.feature, []).append(rule)
@@ -271,7 +271,7 @@ class OptionRules:
                 for target in targets:
                     yield from self._by_target.get((scope, keyword, target), ())
 
-    def _covers_version(self, rule: OptionRule) -> bool:
+    def _applies_to_licensed_version(self, rule: OptionRule) -> bool:
         if rule.qualifier is None:
             return True
         key, value = rule.qualifier

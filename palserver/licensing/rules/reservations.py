@@ -28,8 +28,8 @@ class ReservationCounter:
     >>> reservations.unused_by_line()
     {1: 0, 2: 0}
 
-    Most holders match a single rule, and are counted incrementally in the *base* counts. Those who
-    match several are reassigned on every query.
+    Most holders match a single rule, and are counted incrementally. Those who match several are
+    reassigned on every query.
 
     Attributes:
         total: The number of reserved seats, used or not.
@@ -37,48 +37,55 @@ class ReservationCounter:
 
     def __init__(self, sizes: Mapping[int, int]) -> None:
         self._sizes = sizes
-        self.total = self._base_unused_total = sum(sizes.values())
+        self.total = self._total_after_single_matches = sum(sizes.values())
         self._single_match_seats = Counter[int]()
         self._multi_match_seats = Counter[ReserveLines]()
         self._usage_upper_bound = Counter[int]()
 
-    def add(self, lines: ReserveLines, seats: int) -> None:
+    def add(self, rules: ReserveLines, seats: int) -> None:
         """Record that a holder took ``seats`` seats, or released them if the number is negative.
 
-        ``lines`` identifies the RESERVE rules that match the holder. With a single match, the
-        running total of unused seats is updated now. With several, the rule to charge depends on
-        the other holders, so it is chosen at query time.
+        ``rules`` has the line numbers of the seat reservations that match the holder. A single
+        match is charged now. With several, the best one to charge depends on the other holders, so
+        it is chosen at query time.
         """
-        for line in lines:
-            self._usage_upper_bound[line] += seats
-        if len(lines) == 1:
-            self._base_unused_total -= self._base_unused(lines[0])
-            self._single_match_seats[lines[0]] += seats
-            self._base_unused_total += self._base_unused(lines[0])
-        elif lines:
-            self._multi_match_seats[lines] += seats
-            if not self._multi_match_seats[lines]:
-                del self._multi_match_seats[lines]
+        for line in rules:
+            self._usage_upper_bound[line] += seats  # As if every match were charged.
+        if len(rules) == 1:
+            self._total_after_single_matches -= self._left_after_single_matches(rules[0])
+            self._single_match_seats[rules[0]] += seats
+            self._total_after_single_matches += self._left_after_single_matches(rules[0])
+        elif rules:
+            self._multi_match_seats[rules] += seats
+            if not self._multi_match_seats[rules]:
+                del self._multi_match_seats[rules]
 
-    def is_guaranteed(self, lines: ReserveLines, count: int) -> bool:
+    def is_guaranteed(self, rules: ReserveLines, count: int) -> bool:
         """Whether one of these RESERVE rules is certain to have ``count`` unused seats.
 
         This fast check can give false negatives, as it charges holders to every rule they match.
         """
-        return any(self._sizes[line] - self._usage_upper_bound[line] >= count for line in lines)
+        return any(self._sizes[line] - self._usage_upper_bound[line] >= count for line in rules)
 
     def unused_by_line(self) -> dict[int, int]:
         """Return the unused seats of each RESERVE rule, by line number."""
-        base_unused = {line: self._base_unused(line) for line in self._sizes}
-        return base_unused | self._assign_holders(Counter())
+        unused = {line: self._left_after_single_matches(line) for line in self._sizes}
+        return unused | self._unused_after_assignment(Counter())
 
     def first_unused_line(self) -> int:
         """Return the line number of the first RESERVE rule with an unused seat, or 0."""
-        unused = self._assign_holders(Counter())
-        return next((line for line in self._sizes if unused.get(line, self._base_unused(line))), 0)
+        unused = self._unused_after_assignment(Counter())
+        return next(
+            (
+                line
+                for line in self._sizes
+                if unused.get(line, self._left_after_single_matches(line))
+            ),
+            0,
+        )
 
     def preview_checkout(
-        self, lines: ReserveLines, count: int, pending: Counter[ReserveLines]
+        self, rules: ReserveLines, count: int, tentative_seats: Counter[ReserveLines]
     ) -> tuple[int, int]:
         """Return how many reserved seats a checkout would use, and how many would remain in total.
 
@@ -86,51 +93,51 @@ class ReservationCounter:
         ``(1, 4)``. If she requests 3, it is ``(2, 3)``.
 
         Args:
-            lines: The line numbers of the RESERVE rules that match the client.
+            rules: The line numbers of the RESERVE rules that match the client.
             count: The number of seats requested.
-            pending: Additional seats to treat as held, such as those set aside for queued
-                checkouts, keyed by their holder's matching rules.
+            tentative_seats: Seats to treat as held, such as those set aside for queued checkouts,
+                keyed by their holder's matching rules.
         """
-        unused = self._assign_holders(pending)
+        unused = self._unused_after_assignment(tentative_seats)
         total_unused = self._total_unused(unused)
-        usable = sum(unused.get(line, self._base_unused(line)) for line in lines)
-        if lines and usable < count and (self._multi_match_seats or pending):
+        usable = sum(unused.get(line, self._left_after_single_matches(line)) for line in rules)
+        if rules and usable < count and (self._multi_match_seats or tentative_seats):
             # Other holders may be able to switch to reservations that this client cannot use.
-            with_checkout = pending.copy()
-            with_checkout[lines] += count
-            unused_after = self._total_unused(self._assign_holders(with_checkout))
+            with_checkout = tentative_seats.copy()
+            with_checkout[rules] += count
+            unused_after = self._total_unused(self._unused_after_assignment(with_checkout))
             usable = max(usable, total_unused - unused_after)
         usable = min(usable, count)
         return usable, total_unused - usable
 
-    def _base_unused(self, line: int, extra_held: int = 0) -> int:
+    def _left_after_single_matches(self, line: int, extra_held: int = 0) -> int:
         """Return a rule's unused seats, ignoring holders who also match other rules."""
         return max(0, self._sizes[line] - self._single_match_seats[line] - extra_held)
 
     def _total_unused(self, overrides: Mapping[int, int]) -> int:
-        """Sum the unused seats of all rules, with ``overrides`` replacing some base counts."""
-        return self._base_unused_total + sum(
-            seats - self._base_unused(line) for line, seats in overrides.items()
+        """Sum the unused seats of all rules, with ``overrides`` replacing the counts of some."""
+        return self._total_after_single_matches + sum(
+            seats - self._left_after_single_matches(line) for line, seats in overrides.items()
         )
 
-    def _assign_holders(self, pending: Counter[ReserveLines]) -> dict[int, int]:
-        """Greedily assign held seats to reservations, for holders who match several RESERVE rules.
+    def _unused_after_assignment(self, tentative_seats: Counter[ReserveLines]) -> dict[int, int]:
+        """Charge held seats to reservations, and return the affected ones' unused seats by line.
 
-        Holders with the fewest choices go first, and use their matching rules in file order.
-        ``pending`` has additional seats to treat as held, keyed by the line numbers of the matching
-        rules. Return the unused seats of each affected rule, by line number.
+        A holder can match several reservations, such as one for her team and one for her host, but
+        each seat uses up only one. Assign greedily, starting with the holders who have the fewest
+        choices. ``tentative_seats`` adds hypothetical holders, keyed by the rules they match.
         """
         demand = self._multi_match_seats.copy()
-        demand.update(pending)
+        demand.update(tentative_seats)
         unused: dict[int, int] = {}
-        for lines in sorted(demand, key=lambda lines: (len(lines), lines)):
-            if len(lines) == 1:
-                (line,) = lines
-                unused[line] = self._base_unused(line, extra_held=demand[lines])
+        for rules in sorted(demand, key=lambda rules: (len(rules), rules)):
+            if len(rules) == 1:
+                (line,) = rules
+                unused[line] = self._left_after_single_matches(line, extra_held=demand[rules])
                 continue
-            unassigned = demand[lines]
-            for line in lines:
-                available = unused.get(line, self._base_unused(line))
+            unassigned = demand[rules]
+            for line in rules:
+                available = unused.get(line, self._left_after_single_matches(line))
                 used = min(unassigned, available)
                 unused[line] = available - used
                 unassigned -= used

@@ -73,7 +73,7 @@ def iter_unlicensed_leases(
     example, if 4 leases use an expired line and another line has 3 seats, only one is revoked.
     """
     cutoff = wall_s - grace_s
-    freed: dict[str, int] = {}
+    revoked_seats: dict[str, int] = {}
     for checkout_id in dict.fromkeys(ids):
         seat = table.first_seat(checkout_id)
         if seat is None or require_grant(seat).borrowed_until:
@@ -86,7 +86,7 @@ def iter_unlicensed_leases(
             continue
         valid_lines = [line for line in lines if line.from_s <= wall_s and line.until_s > cutoff]
         capacity = count_seats(all_spans(valid_lines))
-        has_room = table.seats_in_use(feature) - freed.setdefault(feature, 0) <= capacity
+        has_room = table.seats_in_use(feature) - revoked_seats.setdefault(feature, 0) <= capacity
         if not (has_room and any(covers_version(line, grant.version) for line in valid_lines)):
-            freed[feature] += 0 if is_group_member(seat) else grant.count
+            revoked_seats[feature] += 0 if is_group_member(seat) else grant.count
             yield checkout_id

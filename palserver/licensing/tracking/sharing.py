@@ -72,11 +72,13 @@ def group_name_after_relocation(
 ) -> str:
     """Return the name of a lease's seat-sharing group after it moves to license line ``target``.
 
-    The name is derived from one of the lines in ``pool``, and determines who can join. It is kept
-    if ``target`` supports everyone whom that line admits. Return "" if the seat will not be shared.
+    A group's name is a hash that includes a license line's version, and checkouts up to that
+    version can join. It must therefore change if the seat moves to an older line (from 2.0 to 1.0,
+    say) or to one with another sharing rule. Return "" if the seat will not be shared.
     """
     if not grant.group:
         return ""
+    # Keep the name if it was derived from a line that the target can substitute for.
     for line in pool:
         is_compatible = line.shared_by == target.shared_by and covers_version(target, line.version)
         if is_compatible and grant.group == group_name(feature, line, grant.holder):
