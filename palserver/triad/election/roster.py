@@ -112,8 +112,9 @@ class ClusterState:
     def required_for_bootstrap(self) -> list[str]:
         """The IDs of the servers that must join before a new triad can elect its first master.
 
-        These are missing servers that any peer has found to be a previous master. After a migration
-        from one server to three, starting without the original would grant its held seats twice.
+        These are missing servers that this server or a peer has found to be a previous master.
+        After a migration from one server to three, clients still hold seats from the original, and
+        starting without it would grant them twice.
         """
         if self.is_bootstrapped or self.repair_source:
             return []

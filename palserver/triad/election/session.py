@@ -49,7 +49,8 @@ class MasterLeaseExpiry(NamedTuple):
     """A standby's observation that the master's etcd lease had less than a second left.
 
     If the master key then disappears, the standby can take over when that second has passed,
-    instead of waiting a full TTL.
+    instead of waiting a full TTL. A master that renews in that second must announce it. Otherwise,
+    if its key were revoked early while it is partitioned, both servers would serve.
 
     Attributes:
         token: The master's election token.

@@ -61,8 +61,8 @@ def explain_blocked_election(
     return (
         f"The new triad is waiting for {required_names}, which has granted seats before."
         f" {_JOIN_ADVICE} To discard its seats, stop it and restart the other servers."
-        f" {evidence}, but no certificate was verified. If that is not your server, fix the"
-        " host on its SERVER line or in DNS, and restart the other servers."
+        f" {evidence}; its identity is unverified. If that is not your server, fix its SERVER"
+        " line or DNS record and restart the other servers."
     )
 
 

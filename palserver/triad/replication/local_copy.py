@@ -18,7 +18,7 @@ RETRY_INTERVAL_S = 5.0
 MAX_UNSAVED_ROWS = 500_000
 """How many changes are buffered while ``triad.db`` cannot be written.
 
-If the buffer overflows, the file is not updated again until the server restarts.
+If the buffer overflows, the file is not updated again until the whole table is reloaded.
 """
 
 log = logging.getLogger("palserver")

@@ -94,7 +94,7 @@ class SeatTableCache:
         """Apply the master's changes in memory, and return the etcd keys to put or delete (None).
 
         Each affected checkout has one key. The IDs of finished checkouts share one tombstone key,
-        which is named after ``write_id``.
+        which is named after ``write_id``. Tombstones older than ``tombstone_ttl_s`` are pruned.
         """
         changed_ids: dict[str, None] = {}
         tombstones = []
