@@ -58,8 +58,8 @@ class DurableState:
         self.features = config.features
         self.table = SeatTable(config.features, disk.records, now=now)
         self.lineage = disk.lineage  # The last operation of each term in the log.
-        # Queue the ballot write first. Opening the log truncates a torn tail, so after another
-        # crash only the ballot would show that records may be missing.
+        # Queued disk operations. Persist `may_lack_records` first, because opening the log
+        # truncates any partial write, which erases the only other evidence of data loss.
         self.effects: list[events.Effect] = [self.ballot, events.OpenLog(is_new=disk.is_reset)]
         self._role = config.role
         self._log_record_count = disk.logged
@@ -113,14 +113,14 @@ class DurableState:
     def can_append(self, term: int, base_op: int, lineage: Lineage) -> bool:
         """Whether the master's operations after ``base_op`` continue the local log without a gap.
 
-        This is Raft's log consistency check. ``base_op`` is 0 at the start of a term. The local log
-        must then end where the master's previous term did, according to ``lineage``, which lists
-        the master's last operation of each term.
+        This is Raft's log consistency check. ``lineage`` lists the master's last operation of each
+        term, and operation numbers restart in each term.
         """
         if term < self._min_trusted_term:
             return False  # The message may predate a local data loss.
         if self.last_applied.term == term:
             return self.last_applied.op >= base_op
+        # To enter a new term, the local log must end exactly where the previous term did.
         return base_op == 0 and self.last_applied == last_version(lineage[:-1])
 
     def append(self, records: tuple[Record, ...], now: float, *, up_to: RecordVersion) -> None:

@@ -113,6 +113,7 @@ class HandoverCoordinator:
         # Persist the vote before notifying the successor, so that even after a crash this node can
         # neither serve nor vote for another node in that term.
         durable.save_vote(term, self._successor)
+        # The successor only accepts if it has caught up with our log position (`lineage`).
         message = HandoverRequest(
             **durable.message_header() | {"term": term}, lineage=durable.lineage
         )
@@ -148,7 +149,7 @@ class HandoverCoordinator:
         """Whether this follower can safely take over leadership from the sender.
 
         It must be eligible, the term must be new, and its log must be up to date. No other master
-        may be alive, and any leases that this node lost in a crash must have expired.
+        may be alive, and any client leases that this node lost in a crash must have expired.
         """
         durable = self._durable
         blocked_until = max(

@@ -40,7 +40,8 @@ class PeerConnectionLogger:
     ) -> list[DebugLine | JournalLine]:
         """Return log lines for peers whose configuration started or stopped differing from ours.
 
-        ``configuration`` holds the digests of the local files. Each change is logged only once.
+        ``configuration`` holds the digests of the local files. Each change is logged only once,
+        both as text in the debug log and as a structured journal entry.
         """
         lines: list[DebugLine | JournalLine] = []
         for role, peer in detector.peers.items():

@@ -83,11 +83,11 @@ class Replica:
         self._snapshot_sender = SnapshotSender(self.durable, chunk_size=config.chunk_size)
         self._fetch: SnapshotFetcher | None = None  # The snapshot download in progress.
         # Each restart (incarnation) uses a new range, so fetch IDs are never reused.
-        self._fetch_number = self.ballot.incarnation * MAX_FETCHES_PER_RUN
+        self._last_fetch_id = self.ballot.incarnation * MAX_FETCHES_PER_RUN
         self._next_heartbeat_at = self._elected_at = self._next_peer_check_at = now
         self._previous_master_seen_at = LONG_AGO
-        # A new master steps down unless it commits its first operation by the barrier deadline.
-        self._barrier_deadline = self._next_election_at = NEVER
+        # A new master steps down unless it commits its first operation by the recovery deadline.
+        self._recovery_deadline = self._next_election_at = NEVER
         self._live_peers: tuple[Role, ...] = ()
         # Peers whose last request carried a different cluster ID.
         self._foreign_cluster_ids: dict[Role, str] = {}
@@ -117,11 +117,11 @@ class Replica:
         Call this before handling any event, so that a suspended master cannot act on a stale lease.
         """
         if self.state in LEASED_STATES and now >= self.lease_until:
-            # Only the master may log, and after a longer pause that may be another node.
+            # Log this only if noticed promptly. Later, a new master may be writing the log.
             if now < self.lease_until + self._config.heartbeat_s / 2:
                 self.effects += self._connection_logger.on_quorum_lost(self.detector, now)
             self._step_down("no second node has acknowledged a heartbeat for too long", now)
-        elif self.state is ReplicaState.BARRIER and now >= self._barrier_deadline:
+        elif self.state is ReplicaState.BARRIER and now >= self._recovery_deadline:
             # No follower acknowledged the new term's first operation (the barrier) in time.
             self._step_down("no second node took the table of the barrier", now)
 
@@ -161,7 +161,7 @@ class Replica:
                 return self._on_handover_request(request, now)
 
     def handle_response(self, response: PeerResponse, now: float) -> None:
-        """Dispatch a peer's response, ignoring it if it is stale or from another cluster."""
+        """Apply a peer's response to the replication, election or transfer that awaits it."""
         if self._is_foreign(response) or self._has_implausible_term(response):
             return
         self._record_message(response, now, is_response=True)
@@ -261,20 +261,20 @@ class Replica:
     # --- following --------------------------------------------------------------------------------
 
     def _on_heartbeat(self, request: Heartbeat, now: float) -> PeerResponse:
-        """Update the known master from a peer's heartbeat, and respond.
+        """Learn who the master is from a peer's heartbeat, and respond.
 
-        Accepting renews the sender's master lease, so a heartbeat is only accepted if it comes from
-        the current leader and the local log has reached that leader's term.
+        Accepting a heartbeat renews the sender's master lease. It is therefore only accepted from
+        the current master, and only once the local log has reached that master's term.
         """
         if self.is_stopping and self.state not in LEADER_STATES:
             return self._build_response(request, accepted=False)
         if request.leading and request.term >= self.ballot.term:
             self._follow(request, now)
         if request.master is None or request.master_term >= self.ballot.term:  # Ignore old masters.
-            before = self.detector.known_master(now)
+            previous_master = self.detector.known_master(now)
             self.detector = self.detector.with_reported_master(request, now)
-            self._handover.on_master_update(before, self.detector.known_master(now))
-        if self.state is ReplicaState.SERVING:
+            self._handover.on_master_update(previous_master, self.detector.known_master(now))
+        if self.state is ReplicaState.SERVING:  # The master logs configuration mismatches.
             self.effects += self._connection_logger.compare_configs(
                 self.detector, self.configuration
             )
@@ -321,7 +321,7 @@ class Replica:
             return self._build_response(request, accepted=False)
         # A leader must not vote until its lease, or its post-election recovery, has timed out.
         is_recovering = self.state is ReplicaState.BARRIER
-        leading_until = self._barrier_deadline if is_recovering else self.lease_until
+        leading_until = self._recovery_deadline if is_recovering else self.lease_until
         response = self._election.handle_vote_request(request, leading_until=leading_until, now=now)
         if response.granted:
             # Stop redirecting clients to the previous master, and fetching records from it.
@@ -338,12 +338,12 @@ class Replica:
 
         ``lineage`` is that peer's log position. `run_timers` sends the chunk requests.
         """
-        self._fetch_number += 1
+        self._last_fetch_id += 1
         self._fetch = SnapshotFetcher(
             self.durable,
             source=source,
             lineage=lineage,
-            number=self._fetch_number,
+            number=self._last_fetch_id,
             now=now + delay_s,
         )
 
@@ -360,17 +360,20 @@ class Replica:
 
     def _extend_barrier(self, now: float) -> None:
         """Allow more time for a transfer in progress, which a new election would restart (E3)."""
-        self._barrier_deadline = now + self.failover_s
+        self._recovery_deadline = now + self.failover_s
 
     def _on_chunk(self, fetch: SnapshotFetcher, response: TableChunkResponse, now: float) -> None:
-        """Store a snapshot chunk from a peer, and finish catching up if it is the last one."""
+        """Store a chunk of the snapshot that this node is downloading to catch up with a peer.
+
+        After the last chunk, a follower is in sync, and a newly elected master can begin its term.
+        """
         if not fetch.is_expected(response):
             return
-        is_elected = self.state is ReplicaState.BARRIER  # Elected, but not yet serving.
+        is_new_master = self.state is ReplicaState.BARRIER
         if not fetch.is_usable(response):
             # The peer restarted. A new master retries; a follower waits for the next append.
             self._fetch = None
-            if is_elected:
+            if is_new_master:
                 delay_s = self._config.heartbeat_s
                 self._start_fetch(fetch.source, fetch.lineage, now, delay_s=delay_s)
             return
@@ -379,7 +382,7 @@ class Replica:
             # A final request, past the last chunk, tells the peer that the transfer is complete.
             self.effects.append(fetch.request_next_chunk(retry_at=NEVER))
             self._fetch = None
-            if is_elected:
+            if is_new_master:
                 self._begin_term(now)
             else:
                 self.durable.mark_complete()
@@ -399,8 +402,8 @@ class Replica:
     ) -> None:
         """Take over after an election or handover, first fetching any newer records from a voter.
 
-        The node does not serve yet. It must first commit an operation in the new term (the
-        barrier), and steps down if that takes longer than the failover time.
+        The node does not serve yet. Like a Raft leader, it must first commit a no-op in the new
+        term, and it steps down if that takes longer than the failover time.
         """
         self._previous_master_seen_at = self.durable.voter.master_seen_at
         # Persist our vote first, so that a crash cannot lead to a second vote in this term.
@@ -410,15 +413,15 @@ class Replica:
         self._election.withdraw()
         self._handover.finish(term)
         self._elected_at = now
-        self._barrier_deadline = now + self.failover_s
+        self._recovery_deadline = now + self.failover_s
         self._change_state(Transition.ELECTED)
         self.effects.append(JournalLine(name="elected", facts={"term": term, "how": how}))
-        # Committed grants are on a majority, so the newest log among the voters has them all.
-        newest = max(votes, key=lambda vote: last_version(vote.lineage))
+        # Committed records are on a majority, so the newest log (ours or a voter's) has them all.
+        newest_vote = max(votes, key=lambda vote: last_version(vote.lineage))
         if self._config.grants == FLEXNET:
-            self.durable.clear(now)  # Emulate FLEXnet, whose new master starts empty.
-        elif last_version(newest.lineage) > self.durable.last_applied:
-            self._start_fetch(newest.sender, newest.lineage, now)
+            self.durable.clear(now)  # Emulate FLEXnet, which loses all leases on failover.
+        elif last_version(newest_vote.lineage) > self.durable.last_applied:
+            self._start_fetch(newest_vote.sender, newest_vote.lineage, now)
             return
         self._begin_term(now)
 
@@ -434,7 +437,7 @@ class Replica:
         )
 
     def _start_serving_if_ready(self, now: float) -> None:
-        """Start serving as the new master once the term's initial no-op (the barrier) commits."""
+        """Start serving as the new master once its initial no-op is committed, as in Raft."""
         if self.state is not ReplicaState.BARRIER or self.replication is None:
             return
         # The commit ensures that the next master finds every grant. Check the lease as well,
@@ -445,13 +448,14 @@ class Replica:
         # Announce this immediately, so that the peers redirect their waiting clients here.
         self._next_heartbeat_at = now
         master_seen_at = self._previous_master_seen_at
-        facts = {
+        # Record how long the previous master was silent, and how long recovery took.
+        timings = {
             "term": self.ballot.term,
             "silent_s": None if master_seen_at == LONG_AGO else now - master_seen_at,
             "barrier_s": now - self._elected_at,
         }
         self.effects += self._connection_logger.on_serving(self.detector, now)
-        self.effects.append(JournalLine(name="serving", facts=facts))
+        self.effects.append(JournalLine(name="serving", facts=timings))
 
     def _step_down(self, reason: str, now: float) -> None:
         # Clearing the replicator makes the node fail all uncommitted requests (G4).
@@ -542,16 +546,19 @@ class Replica:
         if self.state in LEASED_STATES:
             earliest = min(earliest, self.lease_until)
         if self.state is ReplicaState.BARRIER:
-            earliest = min(earliest, self._barrier_deadline)
+            earliest = min(earliest, self._recovery_deadline)
         if self.state is ReplicaState.DRAINING:
             earliest = min(earliest, self._handover.drain_deadline)
         return earliest
 
     def _send_heartbeats(self, now: float) -> None:
-        """Tell both peers that this node is alive and who the master is, and do housekeeping."""
+        """Tell both peers that this node is alive and who the master is.
+
+        Since this runs periodically, it also releases abandoned snapshots.
+        """
         self._next_heartbeat_at = now + self._config.heartbeat_s
         self._snapshot_sender.drop_unused(before=now - self.failover_s)
-        # Messages received since the last heartbeat can only have postponed the next timeout.
+        # Postpone the next liveness check if peers have been seen since the last heartbeat.
         self._next_peer_check_at = self.detector.next_timeout_at(now)
         known = self.detector.master_to_report(now)
         master, master_term = (known.master, known.term) if known else (None, 0)
@@ -564,7 +571,7 @@ class Replica:
             leading=self.state in LEADER_STATES,
             master=master,
             master_term=master_term,
-            hears=self.detector.responsive_peers(now),
+            hears=self.detector.responsive_peers(now),  # Reveals one-way network failures.
             configuration=self.configuration,
         )
         self.effects += [PeerSend(to=peer, message=message) for peer in PEER_ROLES[self.role]]

@@ -90,21 +90,22 @@ class LogReplicator:
         at the same position share a request, so it is only built once.
         """
         due: list[tuple[Role, AppendRequest]] = []
-        messages: dict[int | None, AppendRequest] = {}
+        requests_by_position: dict[int | None, AppendRequest] = {}
         for role, follower in self.followers.items():
             sent_at = follower.in_flight_since
             if sent_at is not None and now < sent_at + self._resend_s:
                 continue
             is_behind = follower.acked_op not in (None, self.op)
+            # A probe is sent even without new records, to find out the follower's position.
             if not is_behind and not follower.needs_probe:
                 follower.in_flight_since = None
                 continue
             follower.in_flight_since = now
             follower.needs_probe = False
             acked_op = follower.acked_op
-            if acked_op not in messages:
-                messages[acked_op] = self._build_catch_up_request(acked_op, now)
-            due.append((role, messages[acked_op]))
+            if acked_op not in requests_by_position:
+                requests_by_position[acked_op] = self._build_catch_up_request(acked_op, now)
+            due.append((role, requests_by_position[acked_op]))
         return due
 
     def on_heartbeat_response(self, response: HeartbeatResponse) -> None:
@@ -151,8 +152,8 @@ class LogReplicator:
     def _build_catch_up_request(self, acked_op: int | None, now: float) -> AppendRequest:
         """Build an append request with the operations that a follower is missing.
 
-        If they cannot be sent, build a probe instead. It carries only the master's last operation
-        of each term (the lineage), from which the follower works out what to fetch.
+        If the follower is too far behind or its position is unknown, send no records, only the
+        master's log position (``lineage``). The follower then fetches a snapshot if it needs one.
         """
         if acked_op is not None:
             records = self._records_after(acked_op)
@@ -176,6 +177,7 @@ class LogReplicator:
         if sum(map(len, missing_ops)) > MAX_APPEND_CHUNKS * self._chunk_size:
             return None
         records = tuple(chain.from_iterable(missing_ops))
+        # Each seat record embeds JSON about its holder, which can be large.
         if len(records) > self._chunk_size and _count_holder_chars(records) > MAX_HOLDER_CHARS:
             return None
         return records

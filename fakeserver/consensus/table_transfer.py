@@ -84,7 +84,8 @@ class SnapshotSender:
     def _take_snapshot(self, request: TableChunkRequest, now: float) -> TableSnapshot | None:
         """Collect the records that a peer needs to catch up from version ``request.since``.
 
-        Returns None if that version is not part of the local history (the lineage).
+        The peer discards its own records after that version, which it lists in ``request.newer``.
+        Returns None if the version is not part of the local log's history.
         """
         table = self._durable.table
         lineage = self._durable.lineage
@@ -93,8 +94,7 @@ class SnapshotSender:
             and last_common_version((request.since,), lineage) != request.since
         ):
             return None
-        # The peer will roll back its diverged records (`newer`), so it also needs our records for
-        # those seats, even if they predate `since`.
+        # Replace each discarded record with ours for the same seat, even if ours is older.
         local_records = [table.current_record(record) for record in request.newer]
         replacements = [
             record for record in local_records if record and record.version <= request.since
@@ -164,7 +164,10 @@ class SnapshotFetcher:
         return response.accepted and last_version(response.lineage) >= last_version(self.lineage)
 
     def store_chunk(self, chunk: TableChunkResponse, now: float) -> bool:
-        """Stage and log a snapshot chunk. After the last one, install the table and return True."""
+        """Add a snapshot chunk to the staging table and the log. Return True after the last one.
+
+        Only then is the active table replaced, so an interrupted transfer has no effect.
+        """
         self.last_progress_at = now
         is_first_chunk = not self._received_count
         if is_first_chunk:
@@ -172,6 +175,7 @@ class SnapshotFetcher:
             in_place = len(chunk.records) == chunk.total and not self._diverged_records
             self._staging_table = self._create_staging_table(now, in_place=in_place)
         self._staging_table.apply(chunk.records, now)
+        # The first log entry records the version that the snapshot is based on.
         since = self._common_version if is_first_chunk else None
         self._durable.append_chunk(chunk.records, since=since)
         self._received_count += len(chunk.records)

@@ -34,7 +34,7 @@ class ElectionManager:
     def handle_vote_request(
         self, request: VoteRequest, *, leading_until: float, now: float
     ) -> VoteResponse:
-        """Grant or reject a vote. This node may itself be leader until ``leading_until``."""
+        """Grant or reject a Raft vote. ``leading_until`` is when our own master lease expires."""
         durable = self._durable
         has_history = durable.has_history(request.sender)  # Seats may have been granted before.
         if self._has_priority_over(request, now):  # This node is the preferred candidate.
@@ -60,7 +60,7 @@ class ElectionManager:
             facts = {
                 "term": request.asked_term,
                 "for": request.sender.value,
-                "early": decision.early,
+                "early": decision.early,  # Cast during the startup delay.
             }
             durable.effects.append(JournalLine(name="voted", facts=facts))
         return self.build_response(request, decision, has_history=has_history)
@@ -167,8 +167,8 @@ class ElectionManager:
         own_vote_early = now < durable.voter.startup_delay_until
         if not voting_rules.is_elected(candidacy.votes, own_vote_early=own_vote_early):
             return None
-        # Recheck that this node may vote. Since the request, a master may have appeared, or a voter
-        # may have revealed earlier grants (history) whose leases must expire first.
+        # Do not take over while another master may be alive. If this node lost its data, also wait
+        # until any client leases granted by earlier masters (`has_history`) have expired.
         has_history = durable.has_history(self._role) or any(
             vote.has_history for vote in candidacy.votes
         )

@@ -82,15 +82,16 @@ def initial_voter_state(
 ) -> VoterState:
     """Determine how long a node must wait after startup before it can vote safely.
 
-    It waits out any master lease that it acknowledged before the restart, and also the client
-    leases if it may have lost records. A node in term 0 cannot tell whether it is new or was wiped.
+    It always waits for any master lease that it acknowledged before the restart to expire. If it
+    may have lost records, it also waits for client leases to expire, so no seat is granted twice.
     """
+    # Without a persisted term and vote (the ballot), the node is either new or was wiped.
     started_empty = disk.ballot is None or disk.ballot.term == 0
-    has_unrepaired_loss = disk.ballot is not None and disk.ballot.may_lack_records
+    had_earlier_loss = disk.ballot is not None and disk.ballot.may_lack_records
     return VoterState(
         startup_delay_until=now + failover_s,
         lost_leases_expire_at=now + with_drift_margin_s(ttl_s),
-        may_have_lost_records=not started_empty and (disk.may_lack_records or has_unrepaired_loss),
+        may_have_lost_records=not started_empty and (disk.may_lack_records or had_earlier_loss),
         started_empty=started_empty,
     )
 

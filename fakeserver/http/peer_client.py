@@ -187,9 +187,9 @@ class PeerClient:
         """Deliver a response and send the next request. ``body`` is None for an HTTP error."""
         generation = self._in_flight_generation
         if self._is_forbidden():
-            self._report_auth_failure("")
+            self._report_auth_failure("")  # HTTP 403, so there is no TLS error to report.
         if self._is_stale_retry:
-            self._on_reconnected()  # The old connection was dead, so others may be too.
+            self._on_reconnected()  # One connection was stale, so replace the others too.
         self._finish_request()
         if body is None:
             self._try_next_port()  # An unrelated server may be using this port.

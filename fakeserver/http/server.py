@@ -222,7 +222,8 @@ class HttpConnection(asyncio.Protocol):
             self.send(self._server.overload_response())
             return
         cancel = self._server.handle_request(request, self.send, self._cert_names)
-        # Cancel on disconnect, unless the response was already sent or a fault has taken over.
+        # If the request is still pending, cancel it on disconnect. Keep any callback that fault
+        # injection has already installed.
         if self.request is request and self.on_disconnect is None:
             self.on_disconnect = cancel
 

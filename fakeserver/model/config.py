@@ -105,6 +105,6 @@ def check_loopback(host: str) -> None:
     """Raise ValueError unless ``host`` is a loopback address."""
     if not is_loopback(host):
         raise ValueError(
-            "A fake server trusts every client, so it must listen on a loopback address such as"
-            f" 127.0.0.1, got {host!r}."
+            f"Cannot listen on {host!r}. A fake server trusts every client, so it must listen on a"
+            " loopback address such as 127.0.0.1."
         )

@@ -20,7 +20,7 @@ MISMATCH_LINES = ("License File SERVER line order mismatch.", "Using alphabetica
 
 
 def validate_triad_license(license_file: LicenseFile) -> LicenseRejection | None:
-    """Return a rejection unless the license has the three valid SERVER lines of a cluster."""
+    """Return an error unless the license defines a three-server cluster (a triad)."""
     path = license_file.path
     servers = license_file.servers
     for error in license_file.server_errors:

@@ -26,10 +26,14 @@ class TableLogReplayer:
         self._snapshot_base: RecordVersion = INITIAL_VERSION
 
     def apply(self, entry: LogEntry) -> None:
-        """Replay one log entry. Snapshot chunks are buffered until their transfer completes."""
+        """Replay one log entry to rebuild the seat table.
+
+        Ordinary records apply immediately. Chunks of a peer's snapshot (`AppendPiece`) are buffered
+        until their commit marker (`AdoptPieces`), so an interrupted transfer has no effect.
+        """
         self.log_record_count += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
         if isinstance(entry, AppendRecords):
-            self.lineage = entry.lineage
+            self.lineage = entry.lineage  # Advance the log position.
             self._merge(entry.records)
         elif isinstance(entry, AppendPiece):
             if entry.since is not None:  # The first chunk of a new transfer.

@@ -32,7 +32,7 @@ def check_ttl(
     if remaining_s < failover + search_s:
         raise ValueError(
             f"ttl_s={ttl_s:g} is too short for heartbeat_s={heartbeat_s:g}: a lease has"
-            f" {remaining_s:.3f} s left when its renewal fails, and finding the new master can take"
+            f" {remaining_s:.3f} s left when its renewal fails, but finding the new master can take"
             f" {failover + search_s:.3f} s (failover {failover:.3f} s, search {search_s:.3f} s)."
             f" Use at least ttl_s={default_ttl_s(heartbeat_s, interval_s):g}."
         )

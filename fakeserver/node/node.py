@@ -51,7 +51,7 @@ class NodeStateMachine:
         self._status_count = 0  # The sequence number of status responses.
         self._highest_master_term = 0  # Includes masters reported by a peer.
         self._expired_features: frozenset[str] = frozenset()  # Set by fault injection.
-        self._rules = _build_rules(config, config.options)
+        self._rules = _build_rules(config, config.options)  # Access rules and seat limits.
         # Tombstones keep delayed requests from reusing the IDs of finished checkouts.
         self._next_prune_at = now
         self._tombstone_lifetime_s = timing.with_drift_margin_s(
@@ -74,7 +74,7 @@ class NodeStateMachine:
             if self._service:
                 self._expire_leases(self._service, now)
         self._dispatch(event, now)
-        # Client requests change neither the consensus state nor the commit index.
+        # Skip this after client requests, which cannot change the consensus state or commit index.
         if is_timer_due or not isinstance(event, ClientCall | events.ClientCalls):
             replica.run_timers(now)
             next_client_deadline = self._process_pending_requests(now)
@@ -157,6 +157,7 @@ class NodeStateMachine:
         decision = service.handle_request(call.request, waited_s=now - received_at, now=now)
         self.wake_at = min(self.wake_at, service.next_expiry)
         replication = self._replica.replication
+        # Respond immediately if every write that the response depends on is already committed.
         if replication is not None and decision.required_write <= replication.committed:
             self._log_usage(decision.usage_events)
             self._respond(call.token, decision.response)
@@ -277,7 +278,10 @@ class NodeStateMachine:
             )
 
     def _expire_leases(self, service: LicenseService, now: float) -> None:
-        """Release and log expired leases, except during a handover, which writes could stall."""
+        """Release the seats of expired leases, and log them.
+
+        This pauses during a leadership handover, so that the successor can catch up.
+        """
         if now < service.next_expiry or self._replica.state is not ReplicaState.SERVING:
             return
         records, usage_events = service.expire(now)
@@ -302,7 +306,7 @@ class NodeStateMachine:
     def _respond(self, token: int, response: ApiResponse) -> None:
         """Queue a response to the request ``token``, adding the node's identity and term."""
         ballot = self._replica.ballot
-        # A follower redirects clients to the master, so it reports that term if it is newer.
+        # A follower redirects clients to the master, so it reports the master's term if newer.
         is_leading = self._replica.state in LEADER_STATES
         body = {
             **self._node_info,

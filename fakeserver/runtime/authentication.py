@@ -123,8 +123,8 @@ def check_certificate(settings: NodeSettings) -> None:
         raise FakeTriadError(str(error)) from error
     except OSError as error:
         raise FakeTriadError(
-            f"Cannot load the TLS certificate {credentials.certificate},"
-            f" {credentials.key_file or 'its private key'} or {credentials.ca_file}:"
+            f"Cannot load the TLS files (certificate {credentials.certificate}, key"
+            f" {credentials.key_file or 'in the same file'}, CA {credentials.ca_file}):"
             f" {error.strerror or error}. The files must be in PEM format, and the key must be"
             " unencrypted and match the certificate."
         ) from error

@@ -80,13 +80,13 @@ class NodeCommandHandler:
         """
         async with self._lock:
             match command["command"]:
-                case "play":
+                case "play":  # Inject a fault.
                     await self.injector.inject(from_json(command["fault"]))
                 case "heal":
                     await self.injector.heal(command.get("name"), command.get("detail", ""))
                 case "reload_options":
                     self._runtime.reload_options()
-                case "look":
+                case "look":  # Query the HTTP API, bypassing faults.
                     return {"body": await self._query_node(command["path"])}
                 case "suspend":  # Phase 1 of a cluster reset.
                     await self.injector.reset()

@@ -233,6 +233,7 @@ class NodeDriver:
         self._response_callbacks[token] = respond
         if not self._batch:
             asyncio.get_running_loop().call_soon(self._handle_batch)
+        # Copy the call and its long-poll options, adding the token that identifies its response.
         self._batch[token] = ClientCall(
             token=token, request=call.request, park_s=call.park_s, after_term=call.after_term
         )
@@ -269,7 +270,10 @@ class NodeDriver:
             self.handle(events.ClientGone(token=token))
 
     def handle_peer_request(self, message: peer_messages.Message) -> peer_messages.Message:
-        """Return the node's response to a peer, raising Refused if a fault drops either message."""
+        """Pass a peer's request to the node, and return its response.
+
+        Raises Refused if a simulated network partition drops the request or the response.
+        """
         self._raise_if_halted()
         response = None
         if message.sender not in self.filter.lost_from:
@@ -361,7 +365,7 @@ class NodeDriver:
             self._peers.send(effect, self.filter.delay)
 
     def _on_peer_response(self, kind: str, body: bytes) -> None:
-        """Decode a peer's response and pass it to the node, unless a fault drops it."""
+        """Decode a peer's response and pass it on, unless a simulated partition drops it."""
         try:
             message = peer_messages.decode(kind, codec.decode_json_object(body))
         except (ValueError, codec.Refused) as error:

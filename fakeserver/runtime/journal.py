@@ -108,7 +108,10 @@ class NodeLogWriter:
         self._set_time(int(self._wall_s()))
 
     def _set_time(self, second: int) -> None:
-        """Update the cached time prefix, logging the date on a new day or after a long gap."""
+        """Cache the ``HH:MM:SS`` prefix of debug log lines for the Unix time ``second``.
+
+        The prefix has no date, so log a TIMESTAMP line on a new day or after a long gap.
+        """
         local_time = datetime.fromtimestamp(second, UTC).astimezone()
         date_text = f"{local_time.month}/{local_time.day}/{local_time.year}"
         self._time_text = f"{local_time:%H:%M:%S}"

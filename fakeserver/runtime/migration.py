@@ -51,22 +51,25 @@ def migrate_table(path: Path) -> None:
         raise InvalidStateError(
             f"The state in {path} is corrupt: a record is incomplete."
         ) from error
-    # Preserve a torn last line, which tells the node that it may have lost records. A log without
-    # batches is also torn, because format 1 always started with one.
+    # If the old log was cut short, end the new one with an invalid line too, so that the node still
+    # detects the data loss. A complete format 1 log has at least one batch.
     is_torn = not batches or batches[-1] is None
     content = encode_line({**header, "format": FORMAT}) + encode_line(entry)
     _replace_atomically(path, content + b"torn" if is_torn else content)
 
 
 def _build_log_entry(records: Iterable[Mapping[str, Any]]) -> dict[str, object]:
-    """Collapse format 1 records into one log entry with the newest of each seat and tombstone."""
+    """Convert the records of a legacy (format 1) log to a single entry in the current format.
+
+    Keeps the newest record of each seat, and the tombstones that mark finished checkouts.
+    """
     # Term 0 marks placeholders for seats that were never written.
     written = sorted((record for record in records if record["term"]), key=_version)
     seats = {}
     tombstones = {}
     for record in written:
         if "dead" in record:
-            tombstones[record["dead"]] = record
+            tombstones[record["dead"]] = record  # The value of "dead" is a checkout ID.
         else:
             seats[record["feature"], record["index"]] = record
     # Format 1 logs can contain obsolete tombstones for checkouts that still hold a seat.

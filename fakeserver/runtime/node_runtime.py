@@ -96,7 +96,7 @@ class NodeRuntime:
             self.record_options("reread")
 
     def record_start(self) -> None:
-        """Log the startup, the loaded files, and any mismatch in the order of SERVER lines."""
+        """Log the startup and loaded files. Warn if the nodes disagree on the server order."""
         self.driver.write_journal("started", {"pid": os.getpid()})
         if self._license.facts:
             self.driver.write_journal("license", self._license.facts)
@@ -108,7 +108,7 @@ class NodeRuntime:
                 self._log_writer.debug(text)
 
     def record_options(self, name: str) -> None:
-        """Write a journal entry with the options file's rule count and its ignored lines."""
+        """Summarize the options file in the journal entry ``name``, including ignored lines."""
         options = self._config.options
         if options is not None:
             from palclient.licenses.enforcement import check_options_enforced

@@ -118,6 +118,6 @@ class PeerClientPool:
             text = f"{peer} rejected this server because they have different secrets"
             hint = " (FAKESERVER_SECRET)"
         else:
-            text = f"{peer} rejected this server's certificate, which matches no host in its triad"
+            text = f"{peer} rejected this server's certificate because it matches no cluster host"
         self._log_writer.debug(text)
         log.warning("%s%s.", text, hint)

@@ -99,7 +99,7 @@ class NodeStorage:
 
     def save_ballot(self, ballot: SaveBallot) -> None:
         """Write the term and vote to disk. With ``is_persistent``, they are durable on return."""
-        # Flush the log first, because the ballot may declare that no records are missing.
+        # Flush the log first, because this file also records whether the log is complete.
         self.flush()
         self._raise_if_full()
         voted_for = ballot.voted_for and ballot.voted_for.value

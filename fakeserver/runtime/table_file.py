@@ -65,7 +65,10 @@ class TableLogFile:
     # --- reading ----------------------------------------------------------------------------------
 
     def load(self) -> tuple[Mapping[str, object], TableLogReplayer, bool]:
-        """Replay the log. Return its last header, the table, and whether the tail is torn."""
+        """Rebuild the seat table by replaying the log.
+
+        Returns the last header, the table, and whether a crash left the log incomplete.
+        """
         replayer = TableLogReplayer()
         header = dict[str, object]()
         self._valid_bytes = line_count = 0
@@ -81,7 +84,7 @@ class TableLogFile:
                     replayer.apply(_decode_entry(fields))
             self._valid_bytes += sum(map(len, lines[: len(payloads)]))
             line_count += len(lines)
-        # Borrowed seats must be durable, and the last run may have crashed before its fsync.
+        # Seats borrowed for offline use must be durable, but the last run may not have synced them.
         self._has_borrowed_seats = self._force_fsync = has_borrowed_seat(replayer.records.values())
         has_torn_tail = self._valid_bytes < size or not header
         return header, replayer, has_torn_tail
@@ -121,7 +124,7 @@ class TableLogFile:
         """Append an entry to the log in one write, and mirror it to any compaction in progress."""
         if self._file is None:
             raise RuntimeError("call `open` before `append`")
-        # Borrowed seats outlast a reboot, so any entry that may affect them must be durable.
+        # Seats borrowed for offline use must survive a reboot, so sync entries that affect them.
         if isinstance(entry, AdoptPieces):  # Installs a peer's snapshot.
             self._force_fsync |= self._has_borrowed_seats
         elif has_borrowed_seat(entry.records):
