@@ -153,9 +153,10 @@ def _with_certificate_files(settings: Settings, files: LoadedFiles) -> LoadedFil
 def _summarize_member_config(
     members: list[EtcdMember], license_file: LicenseFile
 ) -> dict[str, object]:
-    """Return the managed etcd's settings that cannot change without a restart.
+    """Return the etcd settings to compare on a license reload, to see if a restart is required.
 
-    Machines are identified by public key. Without keys, any change of host requires a restart.
+    The result maps each machine's public key to its URLs, and ``election_ms`` to the election
+    timeout. Machines without a key share one entry, so changing any host requires a restart.
     """
     urls_by_key: dict[str, set[str]] = {}
     for member in members:

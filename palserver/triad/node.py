@@ -130,7 +130,7 @@ class TriadNode(ServerNode):
         """Apply newly loaded files, and update what this server publishes about them in etcd."""
         self.settings = configuration.with_default_ttl(files.settings, files.license)
         super().configure(files)
-        if self._etcd_tls and files.etcd_tls:
+        if self._etcd_tls and files.etcd_tls:  # Pick up renewed certificates.
             self._etcd_tls.current = files.etcd_tls.current
         store = self.store
         local = configuration.build_server_info(files, self.name)
@@ -148,21 +148,24 @@ class TriadNode(ServerNode):
             text = "If --ttl is below %g, clients can lose their seats during a failover."
             log.warning(replace_flags_with_ini_keys(text % min_ttl_s, self.settings))
 
-    def _update_server_info(self, local: PublishedServerInfo, files: LoadedFiles) -> None:
-        """Set the record to publish in etcd, with hashes that let peers detect config drift."""
+    def _update_server_info(self, info: PublishedServerInfo, files: LoadedFiles) -> None:
+        """Add configuration hashes to ``info``, and make it this server's record in etcd.
+
+        Peers compare the hashes with their own, and warn if their settings or license differ.
+        """
         ttl_s = configuration.ttl_for_digest_s(files.settings, files.license)
         shared_config = replace(
-            self.config, triad=tuple(local.servers), heartbeat_s=self.store.lease_ttl_s, ttl_s=ttl_s
+            self.config, triad=tuple(info.servers), heartbeat_s=self.store.lease_ttl_s, ttl_s=ttl_s
         )
         # Release 0.3.0 compares `digests` during a rolling upgrade, so that field covers only the
         # license lines that 0.3.0 supported. `served_digests` covers all lines in use.
         legacy_pools = build_pool_lines(files.legacy_license)
         self.digests = digest_configuration(shared_config, files.options, legacy_pools)
         self.store.local = replace(
-            local,
+            info,
             digests=with_access_keys(self.digests, files.access_keys),
             served_digests=digest_configuration(shared_config, files.options),
-            history=self.history.user_history.id,
+            history=self.history.user_history.id,  # Lets usage reports detect a lost database.
         )
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
@@ -247,11 +250,11 @@ class TriadNode(ServerNode):
         exchange.local_offsets = self.clock_monitor.local
 
     def is_in_production(self) -> bool:
-        """Whether this server is master or standby in the triad that its current license lists.
+        """Whether this server is an active member of the cluster that its current license lists.
 
-        This ends the split-brain wait at startup. A waiting server never reports ``standby``, so it
-        also qualifies if the master is serving with the same server list. Waiting any longer would
-        only prevent a failover.
+        After its server list changes, a server is suspended in case the old cluster is still
+        serving. A suspended server never reports ``standby``, so it also counts as active if the
+        master already serves with the same list. Staying suspended would only prevent a failover.
         """
         cluster = self.store.cluster
         servers = self.store.local.servers

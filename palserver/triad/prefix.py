@@ -81,10 +81,11 @@ class KeyPrefixFinder:
                 etcd.prefix = saved["prefix"]
 
     async def find(self, local: PublishedServerInfo, cluster_id: str) -> str:
-        """Return the etcd key prefix that this server should use.
+        """Return the etcd key prefix, such as ``/palserver/acme/``, that holds this cluster's data.
 
-        Peers that start later may choose a different prefix, so the search is repeated every few
-        seconds until a peer is seen. ``local`` and ``cluster_id`` identify the triad to look for.
+        Several clusters can share one etcd, so each prefix is scored against this server's record
+        (``local``) and ``cluster_id``. Peers that start later may choose a different prefix, so the
+        search is repeated every few seconds until a peer is seen.
         """
         current = self._etcd.prefix
         if current is not None and (

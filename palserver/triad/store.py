@@ -118,7 +118,7 @@ class EtcdStore:
         self._last_replicated_write = WriteId()
         self._last_progress_at = NEVER
         self._session_params = local.server, lease_ttl_s
-        self._quorum_until = LONG_AGO
+        self._quorum_valid_until = LONG_AGO
         self._elector = MasterElector(
             session=self.session,
             replica=self._replica,
@@ -319,9 +319,9 @@ class EtcdStore:
     def _build_local_info(self, cluster: ClusterState, local_write: WriteId) -> PublishedServerInfo:
         """Return this server's etcd record, updated with the state that affects elections.
 
-        ``local_write`` is the last write in the local replica.
+        ``local_write`` is the last write in the local replica. If etcd has lost it, as after a
+        restore from a backup, the record tells the peers not to serve until it is recovered.
         """
-        # If etcd has lost that write, no server may serve until etcd has been repaired.
         lost_write = []
         if not cluster.lineage.contains(local_write):
             lost_write = [local_write.term, local_write.writes]
@@ -331,6 +331,7 @@ class EtcdStore:
             cluster.local,
             is_ready=self._replica.cache is not None and not lost_write,
             has_vote=self.local_member.is_voting,
+            # These two field names are fixed by the wire format.
             brings=lost_write,
             awaits=required_servers,
         )
@@ -344,10 +345,10 @@ class EtcdStore:
         cause split-brain. Brief outages are ignored.
         """
         if self.cluster.peers:
-            if clock.elapsed_s() > self._quorum_until + QUORUM_LOSS_GRACE_S:
+            if clock.elapsed_s() > self._quorum_valid_until + QUORUM_LOSS_GRACE_S:
                 await self._probe_loop.stop()
                 self.prober.has_probed = False
-            self._quorum_until = self._elector.lease_valid_until
+            self._quorum_valid_until = self._elector.lease_valid_until
 
     async def _stop_stalled_watches(self) -> None:
         """Stop the etcd watches if they may have stalled, so that the caller can restart them.
@@ -454,7 +455,7 @@ class EtcdStore:
             failover_s=max_lease_ttl_s + leader_change_delay_s(self.lease_ttl_s),
             heartbeat_interval_s=(self.lease_ttl_s + 1) / 4,  # The inverse of `etcd_lease_ttl_s`.
             alerts=self._collect_alerts(lineage),
-            startup_warnings=self._collect_startup_warnings(),
+            startup_warnings=self._expected_startup_warnings(),
             advice=tuple(self.etcd_health.advice()),
             has_access_key_mismatch=cluster.has_access_key_mismatch,
             yields_to=tuple(prober.standalone_tracker.servers.values()),
@@ -507,6 +508,7 @@ class EtcdStore:
         if self.local_member.should_warn:
             yield MEMBER_NOT_VOTING_WARNING
         cluster = self.cluster
+        # The rest matters only on a server that could become master. The tertiary never does.
         if cluster.role is not Role.TERTIARY and cluster.peers and not cluster.has_foreign_table:
             if self._lag_monitor.is_lagging and cluster.local.is_ready:
                 yield REPLICA_LAG_WARNING
@@ -536,8 +538,11 @@ class EtcdStore:
         }
         return tuple(Alert(kind=kind, text=text) for kind in texts for text in texts[kind])
 
-    def _collect_startup_warnings(self) -> tuple[str, ...]:
-        """Return the warnings to keep out of the log because the triad may still be starting."""
+    def _expected_startup_warnings(self) -> tuple[str, ...]:
+        """Return the warnings that are normal while the cluster starts, and should not be logged.
+
+        Also shortens the startup grace period once all servers have joined.
+        """
         if not self._startup_grace.is_active:
             return ()
         cluster = self.cluster

@@ -105,9 +105,10 @@ class TriadCommandHandler(AdminCommandHandler):
         return await compare_server_keys(self._node, files)
 
     def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:
-        """Extend a configuration check's result if a peer would still block the master election.
+        """Add a warning or error to ``impact`` if no master could be elected with the new files.
 
-        A peer blocks it by serving standalone, or by not yet having joined with its held seats.
+        To avoid granting seats twice, elections wait for any peer that is serving standalone, or
+        that has granted seats before and has not joined the cluster yet.
         """
         store = self._node.store
         cause = explain_blocked_election(store.cluster, store.server_names, store.prober)
@@ -164,12 +165,12 @@ class TriadCommandHandler(AdminCommandHandler):
         """
         cluster = self._node.store.cluster
         lost_until = dict[str, float]()
-        available_ids = {info.history for info in (cluster.local, *cluster.peers)}
+        live_history_ids = {info.history for info in (cluster.local, *cluster.peers)}
         for history_id, (name, stepped_down_s) in cluster.lineage.meta.masters.items():
             until_s = stepped_down_s or clock.wall_s()
             log_start_us = oldest_event_us.get(name, MAX_TIMESTAMP_US)
             # Warn only if it was master during the period, and before its current log starts.
-            if history_id not in available_ids and since_us < until_s * 1e6 < log_start_us:
+            if history_id not in live_history_ids and since_us < until_s * 1e6 < log_start_us:
                 lost_until[name] = max(until_s, lost_until.get(name, 0.0))
         for name, until_s in lost_until.items():
             yield (
@@ -271,8 +272,8 @@ class TriadCommandHandler(AdminCommandHandler):
             log.warning("%s", " ".join(failures))
             raise PalError(
                 "\n".join([*failures, *(f"Warning: {text}" for text in warnings)]),
-                advice="The reread succeeded on this server. A stopped server loads its files at"
-                " startup. If the other server is running, run `palclient doctor` and then retry.",
+                advice="This server has reloaded its files. If the other server is stopped, it will"
+                " load its files when it starts. Otherwise, run `palclient doctor` and retry.",
             )
         return local_result | {"warnings": warnings}
 
@@ -304,8 +305,10 @@ class TriadCommandHandler(AdminCommandHandler):
         """Run a forwarded command locally, adding the data the sender needs to merge results."""
         result = dict(await super().execute(command, arguments))
         if command == "reread":
+            # The sender waits until these configuration hashes appear in etcd.
             result["digests"] = self._node.store.local.digests
         elif command == "events":
+            # The time of the oldest event lets the sender detect gaps in the audit log.
             state_dir = self._node.settings.state_dir
             result["first_us"] = await asyncio.to_thread(read_oldest_event_us, state_dir)
         elif command == "history":

@@ -163,7 +163,8 @@ class MasterElector:
     def _must_release_key(self) -> bool:
         """Whether this server must release the master key (the leader lock), if it holds it.
 
-        It must if it is ineligible, or to fail back to the primary under PRIMARY_IS_MASTER.
+        That is the case if it is no longer eligible, or if the license prefers the primary server
+        as master and the primary is ready to take over.
         """
         cluster = self.cluster
         if not cluster.may_hold_master_key:
@@ -216,15 +217,16 @@ class MasterElector:
         return self.replica.cache is not None and self.replica.lineage.last_write == last_write
 
     def _may_start_repair(self, now: float) -> bool:
-        """Whether the previous master must have stopped, so that etcd can be repaired safely.
+        """Whether enough time has passed to safely write lost data back to a restored etcd.
 
         An etcd restored from a snapshot has no record of a master elected after the snapshot. If
         that master is partitioned, it serves until its lease deadline. To avoid two masters, wait a
         full lease TTL, unless the previous master was this server.
         """
-        local = self.replica.lineage
+        local_copy = self.replica.lineage
         was_last_master = (
-            local.last_write.token == self.session.election_token or local.meta.is_standalone
+            local_copy.last_write.token == self.session.election_token
+            or local_copy.meta.is_standalone
         )
         return was_last_master or now >= self._repair_needed_since + self.session.lease_ttl_s
 

@@ -54,14 +54,14 @@ class MissingServerProber:
     """
 
     def __init__(self) -> None:
-        """Set up the state for detecting peers that serve standalone outside the triad."""
+        """Prepare to detect split-brain: peers that left the cluster but still grant seats."""
         # What to probe, and whether to try HTTPS first. Set by `TriadNode`.
         self.server_lines: Mapping[str, ServerLine] = {}
         self.features: Collection[str] = ()
         self.has_tls = False
         # The results of the last round of probes.
         self.serving_standalone: set[str] = set()
-        self.blocked_standalone: set[str] = set()  # Suspended by their split-brain protection.
+        self.blocked_standalone: set[str] = set()  # Standalone, but not granting seats.
         self.unrelated: set[str] = set()  # A different license server responds at their address.
         # The standalone servers that block elections, including any that may be restarting.
         self.standalone_tracker = StandaloneServerTracker()
@@ -69,7 +69,7 @@ class MissingServerProber:
         self.standalone_cluster_and_term = "", 0  # From the most recent response.
         # Servers that may have granted seats. Never removed, since they may only be restarting.
         self.previous_masters: set[str] = set()
-        self.response_summaries: dict[str, str] = {}  # Identifies them in warnings.
+        self.response_summaries: dict[str, str] = {}  # Their URL and version, for warnings.
         # Whether a round has completed since this server last gained a quorum.
         self.has_probed = False
 

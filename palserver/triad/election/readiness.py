@@ -128,9 +128,10 @@ class ReplicationLagMonitor:
         self.is_lagging = False
 
     def update(self, replica: SeatTableLineage, latest: WriteId, max_lag_s: float) -> None:
-        """Set ``is_lagging`` if the replica takes over ``max_lag_s`` to receive a sampled write.
+        """Set ``is_lagging`` if the replica is more than ``max_lag_s`` seconds behind etcd.
 
-        ``latest`` is etcd's last write, which becomes the next target once the replica catches up.
+        Lag is measured by picking etcd's ``latest`` write as a target, and timing how long the
+        replica takes to receive it.
         """
         now = clock.elapsed_s()
         # Also start over in a new term, because an etcd restore may have lost the target write.

@@ -171,7 +171,8 @@ class ClusterState:
         if not owners or not owners.isdisjoint(self.local.servers):
             return False
         # Server IDs include the port, so this triad may merely have changed all its ports. In that
-        # case, one of its history files belongs to a past master, and no old ID is still running.
+        # case, no old ID is still running, and one of its servers was this table's master. Masters
+        # are recorded by the ID of their usage history file, which survives a port change.
         was_master = any(info.history in meta.masters for info in (self.local, *self.peers))
         is_owner_running = not owners.isdisjoint(self.other_servers)
         return not was_master or is_owner_running
@@ -235,14 +236,14 @@ class ClusterState:
 
     @property
     def needs_master_for_quorum(self) -> bool:
-        """Whether this server would lose its quorum without the master, although all three run.
+        """Whether mismatched licenses would keep the standbys from forming a quorum on their own.
 
-        Two servers form a quorum only if their licenses list each other. While a license that
-        replaces a server is being rolled out, the two standbys may not.
+        Two servers are peers only if their licenses list each other. While a new license is being
+        rolled out, both standbys can be running and yet have the master as their only peer.
         """
         if any(peer.server != self.master for peer in self.peers):
             return False
-        # The master is the only possible peer. Check whether its third server is running.
+        # It is a mismatch, rather than an outage, only if the other standby is running.
         master = self.other_servers.get(self.master)
         return master is not None and any(
             server != self.master and server in self.other_servers for server in master.servers
@@ -258,7 +259,7 @@ class ClusterState:
         if self.has_foreign_table:
             yield "Another triad is using the same etcd keys. Give this one its own --etcd-prefix."
         elif self.is_excluded_by_license:
-            yield "This server is waiting because the others' licenses have different SERVER lines."
+            yield "This server cannot join because its peers' licenses have different SERVER lines."
         if self.has_order_mismatch:
             yield "License File SERVER line order mismatch. Using alphabetical order."
         for other in self.other_servers.values():

@@ -142,9 +142,8 @@ class EtcdSession:
             response = await self._etcd.call("lease/grant", {"TTL": lease_ttl_s})
         self.lease_id = int(response["ID"])
         self.lease_ttl_s = int(response["TTL"])
-        # A standby that saw the lease in its final second skips the usual full-TTL wait before a
-        # takeover. If the master key were then revoked while this server is partitioned, both
-        # would serve. So announce a renewal that may have come that late, before relying on it.
+        # If the master's lease nearly expired, a standby may be preparing an early takeover. Tell
+        # it about the renewal before relying on it, or both could serve; see `MasterLeaseExpiry`.
         is_late = clock.elapsed_s() > self.renewed_at + _min_time_to_final_second(self.lease_ttl_s)
         if is_late and self.holds_master_key and may_write:
             await self._etcd.transact([self._etcd.put_op(LATE_RENEWAL_KEY, b"1")])

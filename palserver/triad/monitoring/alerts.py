@@ -71,9 +71,9 @@ def explain_standalone_conflict(names: Sequence[str]) -> str:
     if not names:
         return ""
     return (
-        f"{' and '.join(names)} is running as a single server with this triad's seats. The triad"
-        f" is suspended to avoid granting them twice. {_JOIN_ADVICE} The triad will then resume and"
-        " keep its held and borrowed seats. To keep that server standalone, run"
+        f"{' and '.join(names)} is running as a single server for the same features. The triad"
+        f" is suspended to avoid granting seats twice. {_JOIN_ADVICE} The triad will then resume"
+        " and keep its held and borrowed seats. To keep that server standalone, run"
         " `palserver service --uninstall` on the other machines."
     )
 

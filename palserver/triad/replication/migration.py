@@ -30,7 +30,7 @@ def open_local_copy(state_dir: Path) -> LocalSeatTableCopy:
     except (sqlite3.Error, OSError, ValueError) as error:
         advice = "Free up disk space. If a newer palserver wrote the file, use that release."
         if isinstance(error, OSError):
-            advice = "Check that the path is a file the server can write and the disk is not full."
+            advice = "Check that the path is a writable file and that the disk is not full."
         advice = explain_unwritable(state_dir, f"{LOCAL_COPY_FILE}*") or advice
         raise ConfigError(
             f"Cannot use {state_dir / LOCAL_COPY_FILE}: {error}.", advice=advice

@@ -220,9 +220,9 @@ def changes_to_merge(
     license. The master then denies checkouts until enough seats are checked in. A checkout is
     dropped if the other table has its tombstone, so that the merge does not revive it.
 
-    ``is_foreign`` means that the copy is from another cluster, such as a standalone server. Its
-    tombstones are then ignored. Its borrowed seats are always kept, because a client holds one
-    until the cluster that issued it confirms the check-in.
+    If the copy is from another cluster (``is_foreign``), nothing is deleted from etcd. Seats that
+    were borrowed from that cluster for offline use are also kept despite a tombstone, because the
+    client holds them until the issuing cluster confirms the check-in.
     """
     deletions: Rows = {} if is_foreign else dict.fromkeys(_find_checked_in(etcd_rows, local_rows))
     remaining = {key: value for key, value in etcd_rows.items() if key not in deletions}
@@ -281,7 +281,7 @@ def _find_checked_in(
 ) -> Iterator[str]:
     """Yield the keys of checkouts that are held in etcd but checked in according to the copy.
 
-    Skips seats that are shared under ``DUP_GROUP``, since other clients may still be using them.
+    Skips seats that several clients share (``DUP_GROUP``), since the others may still be running.
     """
     checked_in_ids: set[str] = set()
     for key, value in local_rows.items():
