@@ -76,7 +76,11 @@ class ClockJumpMonitor:
             self._restore(saved, wall_s, elapsed_s)
 
     def _restore(self, saved: SavedClockState, wall_s: float, elapsed_s: float) -> None:
-        """Decide at startup whether to trust the wall clock, given the previous run's state."""
+        """Decide at startup whether to trust the wall clock, given the previous run's state.
+
+        ``saved`` has that run's last clock reading and the time that it believed to be correct. The
+        two differ only if the clock had just jumped.
+        """
         jump_s = saved.wall_s - saved.trusted_s
         downtime_s = wall_s - saved.wall_s
         if jump_s and -CLOCK_JUMP_THRESHOLD_S < downtime_s < abs(jump_s) - CLOCK_JUMP_THRESHOLD_S:
@@ -180,12 +184,12 @@ class ClockJumpMonitor:
             evidence = (
                 "The other two servers agree on a different time."
                 if len(self.last_known_peers) == 2
-                else "Another server's clock matches this server's time before the jump."
+                else "The local clock has jumped, and another server confirms the original time."
             )
             yield Alert(
                 kind="clock",
-                text=f"{evidence} That time is being used for licenses and borrowed seats. If this"
-                " server's clock is wrong, correct it.",
+                text=f"{evidence} Licenses and borrowed seats will expire according to that time."
+                " Check this server's clock and correct it if necessary.",
             )
         for name, peer in sorted(self.peers.items()):
             ahead_s = peer.wall_s - self.local.wall_s

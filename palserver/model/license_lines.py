@@ -112,9 +112,9 @@ def valid_spans(
 def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = None) -> int:
     """Count how many seats in these ranges can be checked out at the same time.
 
-    Seats normally add up, but overlapping license orders (purchases of the same feature) provide
-    only as many as the largest. If ``spans`` is a subset, pass all valid ranges as ``pool``,
-    because the largest order may be outside the subset.
+    Seats normally add up, but purchases in the same overlap group do not: orders for 5 and 3 seats
+    provide 5, not 8. If ``spans`` is a subset, pass all valid ranges as ``pool``, because the
+    largest order may be outside the subset.
     """
     seats = 0
     overlapping = []
@@ -233,7 +233,9 @@ def deny_if_unlicensed(
     if not covering:
         line = max(lines, key=lambda line: version_key(line.version))
         error_type = "version-not-covered"
-        reason = f"{feature!r} is licensed only up to version {line.version}, not {version}"
+        reason = (
+            f"{feature!r} is licensed up to version {line.version}, but {version} was requested"
+        )
     elif future_lines := [line for line in covering if line.from_s > wall_s]:
         line = min(future_lines, key=lambda line: line.from_s)
         error_type = "not-started"

@@ -40,9 +40,10 @@ class MasterHint:
         return problem_response("not-master", f"The {master} is the master.", master=master)
 
     def no_master_response(self) -> ApiResponse:
-        """Build the 503 response for a request that found no usable master in time.
+        """Build the 503 response for a request that timed out waiting for a master.
 
-        If no newer master is known, the response names the one that the client saw fail.
+        It tells the client whether the cluster has lost its quorum or is still holding an election.
+        In the latter case, it names the last known master, if any.
         """
         if not self.quorum:
             detail = self.cause or f"{NO_PEERS}."

@@ -180,7 +180,7 @@ class AdminCommandHandler:
                 if preview:
                     empty = {"changes": [], "summary": [], "warnings": [], "needs_force": False}
                     return {**empty, "problems": [str(error)]}
-                outcome = "The reread was rejected, so the previous configuration remains active."
+                outcome = "The new configuration was rejected. The previous one remains active."
                 log.error("%s\n%s", error, outcome)  # noqa: TRY400 - no traceback needed
                 raise ConfigError(
                     error.message, advice=f"{error.advice} {outcome}".strip()
@@ -316,7 +316,9 @@ class AdminCommandHandler:
                 future.set_result(NOT_COMMITTED)
             response = await future
             if response.status != 200:
-                raise PalError("The removal may not have been fully saved.", advice=advice)
+                raise PalError(
+                    "Some or all of the seats may not have been released.", advice=advice
+                )
             for name, entries in result.items():
                 entries.extend(cast("list[object]", response.body[name]))
         if any(result.values()):
@@ -324,9 +326,10 @@ class AdminCommandHandler:
         return {**result, "similar": _find_similar_holders(master.holders(feature), user, host)}
 
     async def history(self) -> Mapping[str, object]:
-        """Flush the usage history to disk so that a report can read it.
+        """Handle the ``history`` command: flush usage data to disk so that a report can read it.
 
-        The result has the peers' ``rows``, and ``missing`` messages that explain any gaps.
+        ``missing`` warns the report about incomplete data. ``rows`` is for usage data from other
+        servers, so it is empty on a standalone server.
         """
         self._node.update_history()
         await self._node.history.flush()

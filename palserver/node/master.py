@@ -81,7 +81,11 @@ class MasterRequestProcessor:
         config: NodeConfig,
         on_commit: Callable[[Sequence[Change], Sequence[UsageEvent]], None],
     ) -> None:
-        """Start a term as master. ``on_commit`` receives each batch's changes and events."""
+        """Set up request processing for a newly elected master.
+
+        Requests update the in-memory seat table, and are then committed to ``store`` in batches.
+        ``on_commit`` is called after each batch.
+        """
         self.term = term.number
         self.next_version = RecordVersion(term.number, 1)
         self.is_read_only = term.is_read_only
@@ -90,14 +94,12 @@ class MasterRequestProcessor:
         self._on_commit = on_commit
         self._loop = asyncio.get_running_loop()
         self._committed_op = 0
-        # The next batch to commit, and the responses that are waiting for a commit.
         self._pending_records: list[Record] = []
         self._pending_changes: list[Change] = []
         self._pending_events: list[UsageEvent] = []
         self._awaiting_commit: list[tuple[ResponseFuture, RequestDecision]] = []
         self._has_work = asyncio.Event()
         self._is_stepping_down = False
-        # A single timer for the next lease that will expire.
         self._expiry_timer: asyncio.Handle | None = None
         self._expiry_deadline = timing.NEVER
         self._table.set_features(config.features)

@@ -300,7 +300,7 @@ class ServerNode:
         del self._long_poll_futures[token]
 
     def _master_hint(self) -> MasterHint:
-        """Describe the master and quorum for clients that this server cannot serve itself."""
+        """Describe the current master and quorum, so that clients know where and when to retry."""
         view = self.store.view()
         remote_master = None if view.master is self.files.role else view.master
         return MasterHint(

@@ -25,7 +25,7 @@ class ConfigChangeMonitor:
         self._node = node
         self._history = ConfigHistory(node.settings.state_dir)
         last = self._history.last
-        self._previous_run = last and last._replace(until_s=self._node.license_time_s())
+        self._startup_baseline = last and last._replace(until_s=self._node.license_time_s())
         self._recorded_config: ConfigSummary | None = None
         self._startup_server_names = ""
 
@@ -55,7 +55,7 @@ class ConfigChangeMonitor:
             self._record(config)
         config = self._with_bound_address(config)
         alerts = self._history.alerts(
-            self._previous_run, config, node.settings, self._node.license_time_s()
+            self._startup_baseline, config, node.settings, self._node.license_time_s()
         )
         if node.suspension_reason:
             # Do not suggest a forced reload: it would also lift the split-brain protection.
@@ -67,22 +67,22 @@ class ConfigChangeMonitor:
         return rules_changed
 
     def on_reread(self, previous: ConfigSummary, config: ConfigSummary, *, force: bool) -> None:
-        """Record a configuration reload in the history. Call `refresh` afterward.
+        """Remember the ``previous`` configuration after a reload, to warn about what changed.
 
-        The ``previous`` configuration is kept as the baseline for warnings about the change.
-        ``force`` dismisses all such warnings.
+        For example, clients may still use a server address that has been replaced. ``force``
+        dismisses all such warnings instead. Call `refresh` afterward to publish the result.
         """
         previous = self._with_bound_address(previous)
         if force:
             self._history.unconfirmed = []
-            self._previous_run = None
+            self._startup_baseline = None
             self._record(config)
         elif self._recorded_config is not None:
             baseline = ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s())
             self._record(config, baseline)
-        elif self._previous_run is None:
+        elif self._startup_baseline is None:
             # The server is still starting, so leave the comparison to the startup check.
-            self._previous_run = ConfigSnapshot(
+            self._startup_baseline = ConfigSnapshot(
                 previous, ClientUsage(), self._node.license_time_s()
             )
 
@@ -93,11 +93,12 @@ class ConfigChangeMonitor:
             self._history.record(None, config, self._current_usage(), self._node.license_time_s())
 
     def _assess_startup_changes(self, config: ConfigSummary) -> bool:
-        """Log and record how the configuration has changed since the previous run.
+        """Log and record configuration edits that were made while the server was stopped.
 
-        Returns whether the access rules or license terms changed.
+        Such edits bypass the safety checks of a live reload, so warn about any that would have
+        failed them. Returns whether the access rules or license terms changed.
         """
-        previous, self._previous_run = self._previous_run, None
+        previous, self._startup_baseline = self._startup_baseline, None
         if previous is None:
             self._record(config)
             return False
@@ -115,7 +116,7 @@ class ConfigChangeMonitor:
         for change in impact.changes:
             log.info("Changed since the last run: %s", change)
         for problem in impact.problems:
-            log.warning("A reread would have rejected this change: %s", problem)
+            log.warning("`palserver reread` would have rejected this change: %s", problem)
         self._record(config, previous)
         return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
 

@@ -49,7 +49,7 @@ class ConfigFileMonitor:
 
     Attributes:
         plan: What a reread and a restart would apply, as of the last `read`.
-        found: A summary of the configuration that this reread would apply.
+        disk_config: A summary of the configuration that this reread would apply.
         disk_alerts: The warnings from the last `read`, apart from the files' own alerts.
     """
 
@@ -173,8 +173,8 @@ class ConfigFileMonitor:
         config = plan.after_restart.settings.config
         if config != self._node.settings.config:
             text = (
-                f"The running server does not use {config}, and will not after a restart. Pass"
-                " this file with --config when starting the server or running"
+                f"The running server is not configured to read {config}, even after a restart. To"
+                " use this file, pass it with --config when you start the server or run"
                 " `palserver service --install`."
             )
             alerts.append(Alert(kind="flags", text=text))
@@ -297,7 +297,7 @@ def _reject_topology_change(old: LoadedFiles, new: LoadedFiles) -> None:
     has_moved = get_endpoint(old.server) != get_endpoint(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):
         raise ConfigError(
-            f"{new.license.path} changes the number of servers or this server's SERVER line.",
+            f"The number of servers or this server's entry has changed in {new.license.path}.",
             advice="Run `palserver check`, then restart the server to apply the change.",
         )
     # etcd_keys is set when etcd is secured with the server keys instead of certificate files.

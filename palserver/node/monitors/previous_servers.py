@@ -41,8 +41,8 @@ IDLE_PROBE_INTERVAL_S = 10.0
 """Used once no previous server has been seen for an hour."""
 
 FORCE_IGNORED_WARNING = (
-    "--force cannot skip this wait. The other triad's license lists this server, so both would"
-    " grant the same seats."
+    "This server must wait for the other triad even with --force. It is listed in that triad's"
+    " license, so the same seats could be granted twice."
 )
 
 log = logging.getLogger("palserver")
@@ -52,7 +52,7 @@ class PreviousServerMonitor:
     """Keeps a starting server suspended while its previous servers may still grant the same seats.
 
     Attributes:
-        memory: The `ServerHistory` that is saved in the state directory.
+        history: The `ServerHistory` that is saved in the state directory.
         first_probe_done: Set once it is known whether the server may start serving.
     """
 
@@ -62,7 +62,7 @@ class PreviousServerMonitor:
         If any of them must stop first (``history.awaited``), the node starts out suspended.
         """
         self._node = node
-        self._gate = StartupGate(history, clock.elapsed_s())
+        self._startup_gate = StartupGate(history, clock.elapsed_s())
         self._last_seen_at = clock.elapsed_s()
         self._statuses: Sequence[ServerStatus] = ()
         self.history = ServerHistory()
@@ -120,15 +120,16 @@ class PreviousServerMonitor:
         return warnings
 
     def _override_conflicts(self, history: ServerHistory) -> tuple[ServerHistory, list[str]]:
-        """Apply ``--force``: treat the conflicting servers as separately licensed.
+        """Handle ``--force``: stop warning about, and waiting for, old servers that still run.
 
-        This dismisses the warnings about them and stops waiting for them, except for members of a
-        cluster whose license lists this server. Returns the new history and any warnings.
+        The administrator is asserting that they have separate licenses. That cannot be true of a
+        cluster whose license lists this server, so keep waiting for its members. Returns the
+        updated history and any warnings.
         """
-        for server in self._gate.previous_servers.competing:
+        for server in self._startup_gate.previous_servers.competing:
             log.warning("Forced: dismissed the warning about %s.", server.node)
             history = replace(history, dismissed=history.dismissed | {server.address})
-        blockers = self._gate.blocked_by
+        blockers = self._startup_gate.blocked_by
         if not blockers:
             return history, []
         independent = [
@@ -167,18 +168,19 @@ class PreviousServerMonitor:
             self._handle_statuses(self._statuses)
 
     def _handle_statuses(self, statuses: Sequence[ServerStatus]) -> None:
-        """Act on probe results from the servers of earlier licenses, to prevent split-brain.
+        """Update the split-brain protection after probing the servers that this one replaces.
 
-        Suspends this server while it must wait for one of them, and otherwise only warns.
+        While one of them is running, the same seats could be granted twice. A server that is still
+        starting up is suspended until they stop, whereas one already in service only warns.
         """
         node = self._node
         # Ignore servers that a reload dropped from the list while the probe was in flight.
         self._statuses = [server for server in statuses if server.address in self.history.former]
         local = self._local_status(node.files)
-        history = self._gate.update(local, self.history, self._statuses, clock.elapsed_s())
-        groups = self._gate.previous_servers
+        history = self._startup_gate.update(local, self.history, self._statuses, clock.elapsed_s())
+        groups = self._startup_gate.previous_servers
         self._record_running_servers(history, groups.running)
-        reason = format_blocked_reason(self._gate.blocked_by)
+        reason = format_blocked_reason(self._startup_gate.blocked_by)
         texts = [reason] if reason else []
         if groups.running and not reason:
             config = ConfigSummary.from_files(node.files)
@@ -227,7 +229,7 @@ class PreviousServerMonitor:
         if history != self.history:
             self.history = history
             write_server_history(self._node.settings.state_dir, history)
-        self._node.yields_to = self._gate.defers_to
+        self._node.yields_to = self._startup_gate.defers_to
 
 
 def probe_before_startup(

@@ -137,12 +137,15 @@ class DenialRiskMonitor:
         self._node.alerts_by_source["reread"] = alerts
 
     def _drop_released_checkouts(self) -> None:
-        """Stop warning about checkouts that no longer hold seats."""
+        """Forget the predicted denials of clients that have since released their seats.
+
+        Predictions that may be out of date are also queued for another check.
+        """
         denials = self._predicted_denials
         held_ids = {require_grant(seat).id for seat in self._node.held_checkouts()}
         pool_was_full = any(denial.reason == "seats-taken" for denial in denials.values())
         may_have_room = pool_was_full and len(held_ids) < self._last_checkout_count
-        # Recheck later if the seat table may not be loaded yet, or if seats have been freed.
+        # An empty seat table may just be reloading, so its checkouts could reappear.
         if not held_ids or may_have_room:
             self._ids_to_recheck.update(denials)
         self._last_checkout_count = len(held_ids)
@@ -223,5 +226,8 @@ def _denial_alerts(denied: Mapping[str, PredictedDenial], *, show_holders: bool)
             text += f": {abbreviate_names(names)}. They keep their current seats."
             text = escape_unprintable(f"{text} {names[0]} would see: {denials[0].detail}")
         else:
-            text += f" under the new files. Run `palserver check` to list them. {DISMISS_ADVICE}"
+            text += (
+                " under the new configuration. Run `palserver check` to see who is affected."
+                f" {DISMISS_ADVICE}"
+            )
         yield Alert(kind="options", text=text)

@@ -180,7 +180,7 @@ def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str
     log is combined with every known port. Wrong guesses are harmless.
     """
     hosts, ports = _extract_hosts_and_ports(triad_meta)
-    # The two peers appear only in the etcd config and the log if they were never master.
+    # The metadata may omit peers that were never master, so check the etcd config and log too.
     with suppress(*_READ_ERRORS):
         etcd_config = read_json(state_dir / MANAGED_ETCD_DIR / "etcd.yaml")
         for member in etcd_config["initial-cluster"].split(","):

@@ -168,5 +168,5 @@ def test_one_other_clock_decides_only_if_it_speaks_against_a_jump(jump_s, other_
     trust.last_known_peers = [ClockOffsets(other_s, other_s)]
     config = with_clock_state(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
     assert config.wall_epoch_s == decides_s
-    is_said = any("before the jump" in each.text for each in trust.alerts())
+    is_said = any("confirms the original time" in each.text for each in trust.alerts())
     assert is_said is (decides_s != jump_s)
