@@ -158,7 +158,7 @@ def _parse_access_keys_path(text: str) -> Path:
     has_extension = re.search(r"\.[A-Za-z]{1,4}$", text)
     is_path = has_extension or any(map(os.path.lexists, (text, os.path.dirname(text).rstrip("/"))))  # noqa: PTH120
     if len(text) >= MIN_SECRET_LENGTH and not is_path:
-        message = "must be an existing file with one key per line, not a key"
+        message = "must be a file with one key per line, not the key itself (file not found)"
         raise argparse.ArgumentTypeError(message)
     return parse_path(text)
 

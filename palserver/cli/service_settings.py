@@ -86,6 +86,7 @@ def build_settings(
     """Build the settings for a service, making the state directory and etcd path explicit.
 
     Their defaults depend on HOME and PATH, which differ between the installer and the service.
+    ``old`` describes the installed service. ``default_dir`` overrides this user's default.
     """
     explicit = run.read_explicit_settings(arguments)
     pinned = {}

@@ -177,7 +177,7 @@ class ConsoleApp:
             return request.render_message(404, "Not found", "The console has no such page.")
         if not request.session_token:
             if method == "POST":
-                text = "Your session has expired, so nothing was changed."
+                text = "You are no longer logged in, so nothing was changed."
                 return self._render_login(request, 401, text)
             query = request.http.scope["query_string"].decode("latin-1")
             return RedirectResponse(build_url(LOGIN_PATH, next=f"{path}?{query}".rstrip("?")), 303)

@@ -63,7 +63,11 @@ class OverviewPage:
         self._checkouts = CheckoutListCache(node)
 
     async def show(self, request: PageRequest) -> Response:
-        """Render the home page, including seats and licenses only if the visitor may view them."""
+        """Render the home page, including seats and licenses only if the visitor may view them.
+
+        The query parameters ``q``, ``feature``, ``sort`` and ``skip`` search, filter, sort and
+        paginate the checkouts. ``all`` removes the limit on the number of features.
+        """
         node = self._node
         is_admin = bool(request.session_token)
         can_view_usage = _can_view_usage(request)
