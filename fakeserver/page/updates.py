@@ -154,13 +154,13 @@ class DashboardBroadcaster:
     ) -> None:
         """Send state and log entries to the given dashboards as one server-sent event."""
         assert self._log_follower is not None
-        epoch_s = wall_epoch_s()  # The offset from monotonic time to Unix time.
+        clock_offset_s = wall_epoch_s()  # The offset from monotonic time to Unix time.
         log_start_s = self._log_follower.since_s()  # Older entries predate the last reset.
         body = {
             **state,
-            "since_ms": max((log_start_s + epoch_s) * 1000, 0),
+            "since_ms": max((log_start_s + clock_offset_s) * 1000, 0),
             "entries": [
-                _format_entry(entry, epoch_s)
+                _format_entry(entry, clock_offset_s)
                 for entry in sorted(entries, key=lambda entry: entry.at_s)
                 if entry.at_s >= log_start_s
             ],
@@ -208,8 +208,8 @@ def _is_seat_entry(entry: Entry) -> bool:
     return entry.name == "log" and str(entry.facts["text"]).startswith(SEAT_PREFIXES)
 
 
-def _format_entry(entry: Entry, epoch_s: float) -> dict[str, Any]:
-    """Convert a journal entry to JSON for the dashboard's timeline.
+def _format_entry(entry: Entry, clock_offset_s: float) -> dict[str, Any]:
+    """Convert an entry in the test cluster's event log to JSON for the dashboard's timeline.
 
     Log lines are shown verbatim, and structured events as ``key=value`` pairs.
     """
@@ -225,5 +225,5 @@ def _format_entry(entry: Entry, epoch_s: float) -> dict[str, Any]:
             for key, value in entry.facts.items()
             if key != "id" and value is not None and value is not False
         )
-    unix_ms = (entry.at_s + epoch_s) * 1000
+    unix_ms = (entry.at_s + clock_offset_s) * 1000
     return {"at_ms": unix_ms, "node": entry.node, "kind": kind, "name": name, "text": text}

@@ -48,7 +48,7 @@ def execute(arguments: argparse.Namespace) -> None:
         with suppress(PalError):
             result["hold"] = _check_locally(arguments, state_dir)["hold"]
     if blocked_reason := result.get("hold"):
-        message = "\n".join([*result["problems"], "With these files, no seat would be granted."])
+        message = "\n".join([*result["problems"], "This configuration would block all checkouts."])
         raise ConfigError(message, advice=blocked_reason)
     if result["problems"]:
         rejection = f"The server using {state_dir} would reject these files."
@@ -62,10 +62,10 @@ def execute(arguments: argparse.Namespace) -> None:
 def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any] | None:
     """Have the running server validate the files, so that its settings and permissions apply.
 
-    Returns None if no server is running, or if it is too old to support this.
+    Returns its report, or None if no server is running or it is too old to support this.
     """
     try:
-        server_info = send_command(state_dir, "served")
+        server_info = send_command(state_dir, "served")  # Fetch its active configuration.
     except PalError:
         return None
     active_licenses = server_info["served"]["licenses"]
@@ -78,7 +78,7 @@ def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str
         return send_command(state_dir, "check", flags=run.arguments_to_flags(forwarded))
     except ConfigError as error:
         if not _is_new_license_path(arguments, active_licenses):
-            advice = f"The server using {state_dir} ran this check with its own permissions."
+            advice = f"This check ran with the permissions of the server using {state_dir}."
             raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
         # Let administrators check a new license in, say, their home directory before copying it.
         result = _check_locally(arguments, state_dir)
@@ -152,7 +152,7 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
     if is_new_state_dir and is_license_locked(files.license, files.server):
         text = (
             "A server on this machine already serves this license from another state directory."
-            f" If restarted with {state_dir}, it would lose its checkouts and history."
+            f" Switching it to {state_dir} would leave its checkouts and history behind."
             f" {reread.MOVED_STATE_DIR_ADVICE}"
         )
         alerts.append(Alert(kind="files", text=text))

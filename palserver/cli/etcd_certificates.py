@@ -34,6 +34,6 @@ def execute(arguments: argparse.Namespace) -> None:
             advice="Specify a new directory, or the one containing etcd-ca.pem and etcd-ca.key.",
         ) from error
     print(
-        "Copy etcd-ca.pem and each machine's certificate to its license directory."
+        "On each server, copy etcd-ca.pem and that server's certificate into the license directory."
         " Keep etcd-ca.key in a safe place."
     )

@@ -57,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add(
         "--join",
         action="store_true",
-        help="also replace a lost member of the running cluster with this machine",
+        help="also add this machine to the running cluster, replacing a lost member",
     )
 
 

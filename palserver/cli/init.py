@@ -31,7 +31,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of ``palserver init``."""
     add = parser.add_argument
     help_text = (
-        f"output directory; an existing {SERVER_KEY_FILE} or {settings_file.SETTINGS_FILE} is kept"
+        f"output directory ({SERVER_KEY_FILE} and {settings_file.SETTINGS_FILE} are never"
+        " overwritten)"
     )
     add("folder", metavar="DIR", type=parse_path, help=help_text)
     add(
@@ -68,7 +69,7 @@ def execute(arguments: argparse.Namespace) -> None:
     print(f"Wrote {directory / REQUEST_FILE} for {address} with the host ID {hostid}.")
     print(f"Send it to the publisher, and save the license you receive in {directory}.")
     copy_name = _request_filename(hide_secrets(name))
-    print(f"For a triad, send the copy named {copy_name} with the other two servers' requests.")
+    print(f"For a triad, send {copy_name} along with the request files from the other two servers.")
     print(f"Then start the server as an administrator:\n\n    {_format_install_command(flags)}")
 
 
@@ -113,7 +114,7 @@ def _ensure_server_key(directory: Path) -> str:
         print(f"Kept the key {file}.")
     else:
         write_key(str(file), key := new_key())
-        print(f"Wrote the key {file}. Keep it secret, and do not copy it off this machine.")
+        print(f"Wrote the key {file}. Keep it secret, and never copy it to another machine.")
     return key.public.hex()
 
 
@@ -123,9 +124,9 @@ def _choose_listen_address(name: str) -> str | None:
     Also warns if clients may be unable to reach the server by that name.
     """
     if is_loopback(name) or name.lower() == "localhost":
-        _warn(f"Other computers cannot reach {name}. To serve them, rerun with another --name.")
+        _warn(f"Remote clients cannot reach {name}. For remote access, use a different --name.")
     elif not resolve_local_addresses(name):
-        _warn(f"{name} does not resolve to this machine. If it is wrong, correct --name and rerun.")
+        _warn(f"{name} does not resolve to this machine. Check --name, and rerun if needed.")
         return "0.0.0.0"  # noqa: S104
     return None
 

@@ -95,9 +95,9 @@ def _require_server_uses_config(config: Path, state_dir: Path) -> None:
         actual = f"It reads {active_config}." if active_config else "It has no settings file."
         raise ConfigError(
             f"The server using {state_dir} does not read {config}. {actual}",
-            advice="Nothing was reread. Omit --config, or select another server with --state-dir."
-            " To switch to this file, pass this --config to `palserver run` or"
-            " `palserver service --install`.",
+            advice="Nothing was reloaded. Omit --config, or select another server with --state-dir."
+            " To switch the server to this file, use `palserver run --config` or"
+            " `palserver service --install --config`.",
         )
 
 

@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add a flag for each field of `Settings`."""
     add = parser.add_argument
     help_text = (
-        f"read these settings from a file, such as the {settings_file.SETTINGS_FILE} from `init`"
+        f"settings file, such as the {settings_file.SETTINGS_FILE} created by `palserver init`"
     )
     add("--config", metavar="FILE", type=parse_path, help=help_text)
     add_license_argument(parser, required=False)
@@ -99,7 +99,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         action="append",
         default=[],
-        help="additional host name for this server, for curl and browsers; may be repeated",
+        help="additional host name to accept from browsers and curl; may be repeated",
     )
     add(
         "--warn-days",

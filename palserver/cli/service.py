@@ -114,8 +114,8 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     service_settings.warn_about_dropped_settings(old_settings, settings)
     if installed and installed.user != user:
         service_settings.warn(
-            f"The service will run as {user}, not as {installed.user}. To keep that account, rerun"
-            f" this command with --user {installed.user}."
+            f"The service will run as {user}, not as {installed.user}. To keep the current"
+            f" account, rerun this command with --user {installed.user}."
         )
     if not arguments.install:
         redacted_flags = [redacted[flag] for flag in flags]
@@ -132,7 +132,8 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
     if files.key_path and find_unreadable(user, [files.key_path]):
         service_settings.warn(
             f"The account {user} cannot read {files.key_path}, so applications that verify"
-            " signatures cannot get seats. Use chown to make it the owner, then rerun this command."
+            " signatures cannot get seats. Make this account the file's owner, then rerun this"
+            " command."
         )
 
 
@@ -175,5 +176,5 @@ def _check_permissions(user: str, required: list[Path], state_dir: Path) -> None
     if not is_created_by_systemd and (path := find_unwritable(user, state_dir)):
         raise PalError(
             f"The account {user} cannot write {path}. No service was changed.",
-            advice=f"Create the state directory {state_dir}, and chown it to {user}.",
+            advice=f"Create the state directory {state_dir}, and make {user} its owner.",
         )

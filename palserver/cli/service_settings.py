@@ -56,8 +56,11 @@ def redact_keys(args: Iterable[str], settings: Settings) -> dict[str, str]:
 
 
 def _redact_argument(arg: str, *, is_file: bool) -> str:
-    """Mask a secret key that was passed as a command-line argument by mistake."""
-    if os.path.lexists(arg):
+    """Mask a secret key that was passed as a command-line argument by mistake.
+
+    Known keys are always masked. With ``guesses``, so is text that merely looks like a key.
+    """
+    if os.path.lexists(arg):  # A real file name, however random it looks.
         return hide_secrets(arg, guesses=False)
     # Paths have been made absolute, so strip the working directory to see what the user typed.
     with suppress(OSError):  # The working directory may have been deleted.
@@ -135,7 +138,7 @@ def describe_requirements(files: LoadedFiles) -> Iterator[str]:
 
         member, _ = find_etcd_members(settings, files)
         yield f"Open TCP ports {member.port} and {member.port + 1} for {peer_names} only."
-    yield f"This server waits for {' or '.join(peers)}. Two of the three servers must be running."
+    yield f"This server will wait for {' or '.join(peers)}, because a quorum needs two servers."
 
 
 def warn_about_dropped_settings(old: Settings | None, new: Settings) -> None:
@@ -155,13 +158,16 @@ def warn_about_dropped_settings(old: Settings | None, new: Settings) -> None:
     if dropped:
         remedy = f"add it to {new.config}" if new.config else "add its flag"
         warn(
-            f"These settings of the installed service will be dropped: {', '.join(dropped)}."
-            f" To keep one, {remedy} and rerun this command."
+            f"Reinstalling the service removes these settings: {', '.join(dropped)}."
+            f" To keep a setting, {remedy} and rerun this command."
         )
 
 
 def _find_dropped_values(name: str, old: Any, new: Any) -> Iterator[Any]:
-    """Yield the old values of a setting that the user may have omitted by accident."""
+    """Yield the values of one setting that reinstalling a service would remove, for a warning.
+
+    For example, if ``--alias`` changes from ``("a", "b")`` to ``("a",)``, yield ``"b"``.
+    """
     # Replacing a single value is deliberate. A new state directory is still reported, because it
     # loses the current checkouts.
     is_single_value = old is not True and not isinstance(old, tuple)
@@ -171,6 +177,7 @@ def _find_dropped_values(name: str, old: Any, new: Any) -> Iterator[Any]:
     new_values = new if isinstance(new, tuple) else (new,)
     for value in old_values:
         was_set = value is not None and value is not False
+        # A license file is still loaded if the new settings name its directory instead.
         is_in_license_dir = name == "license" and value.parent in new_values
         if was_set and value not in new_values and not is_in_license_dir:
             yield value
@@ -188,7 +195,7 @@ def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
         files = load_server_files(new)
         listen = fill_derived_settings(new, files).listen
         _, port = machine.get_listen_endpoint(files.server, listen)
-        # The port is only test-bound if it differs from the one that the running service reports.
+        # Get the running service's port. A test bind to it is skipped, as it would fail.
         with suppress(PalError):
             if old:
                 port = send_command(old.state_dir, "served").get("port", port)

@@ -56,7 +56,7 @@ def get_actions_by_key(parser: argparse.ArgumentParser) -> dict[str, argparse.Ac
 def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
     """Parse a settings file into the values that the equivalent flags would produce.
 
-    Blocks. Raises ConfigError, with the line number, for invalid or conflicting settings.
+    Does blocking I/O. Raises ConfigError, with the line number, for an invalid setting.
     """
     actions = get_actions_by_key(parser)
     line_by_key = dict[str, int]()
@@ -134,7 +134,7 @@ def _advise_on_unknown_key(key: str, keys: Iterable[str]) -> str:
     prefixes = "server|listen|bind|license|client|tcp|https?|tls"
     if re.fullmatch(rf"(?:(?:{prefixes})-?)?(?:port|host(?:name)?|address|ip)|bind", key):
         return (
-            "Set the host and port on the license's SERVER line, where they are not covered by"
+            "Set the host and port on the license's SERVER line. Editing them does not invalidate"
             " the signature. To listen on a different address, add: listen = HOST:PORT"
         )
     similar = difflib.get_close_matches(key, list(keys), n=1)

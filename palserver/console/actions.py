@@ -26,7 +26,7 @@ async def release_seats(request: PageRequest) -> Response:
     user_host = "{user}@{host}".format_map(holder)
     feature = holder["feature"]
     seats = sum(checkout["count"] for checkout in result["removed"])
-    note = " A borrowed seat remains. Use the Free button in its row." if result["borrowed"] else ""
+    note = " A borrowed seat was kept and must be freed separately." if result["borrowed"] else ""
     if not seats:
         text = f"{user_host} no longer holds a seat of {feature}.{note}"
         return request.render_message(409, "Nothing was freed", text)

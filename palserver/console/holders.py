@@ -142,17 +142,18 @@ class CheckoutListCache:
 async def _group_by_feature(
     seats: list[SeatRecord],
 ) -> tuple[dict[str, FeatureCheckoutList], float]:
-    """Build each feature's display rows, oldest first, and also return the CPU time used.
+    """Convert seat records to display rows, grouped by licensed feature and oldest first.
 
-    Works in batches so that a large table does not block the event loop.
+    Works in batches so that a large table does not block the event loop. Also returns the CPU time
+    used, which determines how long the result is cached.
     """
     by_feature: dict[str, FeatureCheckoutList] = defaultdict(FeatureCheckoutList)
-    seats.sort(key=attrgetter("seq"))
+    seats.sort(key=attrgetter("seq"))  # Sequence numbers give the checkout order.
     cpu_time_s = 0.0
     for start in range(0, len(seats), BATCH_SIZE):
         started_at = time.thread_time()
         for seat in seats[start : start + BATCH_SIZE]:
-            if seat.feature != REMOVED_POOL:
+            if seat.feature != REMOVED_POOL:  # Skip the tombstones of removed checkouts.
                 feature = get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)
                 by_feature[feature].add(_build_row(seat))
         cpu_time_s += time.thread_time() - started_at

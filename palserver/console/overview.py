@@ -221,7 +221,7 @@ def _search_features(
 def _summarize_licensed_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
     """Compute each feature's seat total from the local license, for use on a standby server.
 
-    Reservations are omitted, because only the master tracks them.
+    Only the master has live totals and reservations, so a standby adds up the license file's lines.
     """
     config = node.config
     # The options file only matters here if it caps overdraft seats (extras beyond those purchased).
@@ -239,8 +239,8 @@ def _summarize_licensed_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
 def _build_license_rows(node: ServerNode, *, is_admin: bool) -> list[dict[str, Any]]:
     """Build the rows of the license table, sorted by expiration date.
 
-    Administrators see every license line. Others see one total per feature, unless its licenses
-    overlap: those share their seats, so they cannot be added up.
+    Administrators see one row per line of the license file. Others see one total per feature,
+    unless its purchase orders overlap: those cover the same seats, so they cannot be added up.
     """
     now_s = node.license_time_s()
     warning_period_s = node.settings.warning_period_s

@@ -53,19 +53,19 @@ class DenialExplainer:
         self._cache_key = ("", 0)
         self._cached_holders = ""
 
-    def add_cause(self, decision: RequestDecision, op: int) -> RequestDecision:
+    def add_cause(self, decision: RequestDecision, table_version: int) -> RequestDecision:
         """Explain a denied checkout for the audit log, listing the holders if no seat was free.
 
-        ``op`` is the seat table's write counter. The list is cached until it changes, because a
-        retrying client can be denied many times between two writes.
+        The list is cached per version of the seat table, because a retrying client can be denied
+        many times between two writes.
         """
         body = decision.response.body
         if not str(body.get("type")).endswith(_NO_FREE_SEAT_ERRORS):
             return add_denial_cause(decision)
         feature = str(body.get("feature"))
-        if self._cache_key != (feature, op):
+        if self._cache_key != (feature, table_version):
             self._cached_holders = self._describe_holders(feature)
-            self._cache_key = (feature, op)
+            self._cache_key = (feature, table_version)
         return add_denial_cause(decision, self._cached_holders)
 
     def _describe_holders(self, feature: str) -> str:

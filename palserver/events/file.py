@@ -190,5 +190,5 @@ def _check_schema_version(db: sqlite3.Connection) -> int:
     """Return the schema version, which is 0 for a new database. Raises if it is too new."""
     version: int = db.execute("PRAGMA user_version").fetchone()[0]
     if version > SCHEMA_VERSION:
-        raise sqlite3.NotSupportedError("it was written by a newer palserver")
+        raise sqlite3.NotSupportedError("the file was created by a newer version of palserver")
     return version

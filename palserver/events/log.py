@@ -78,7 +78,7 @@ class EventLog:
         await self.flush()
         warnings = []
         if self.is_failing or self.error_suppressor.has_failed_recently:
-            warnings = [f"Recent events from {server} are missing because they cannot be written."]
+            warnings = [f"Recent events from {server} are missing because writing them failed."]
         try:
             events = await asyncio.to_thread(read_events, self._state_dir, query)
         except PalError as error:
@@ -122,7 +122,7 @@ class EventLog:
         if not was_failing:
             advice = "Free up disk space. If the file is corrupt, move it elsewhere."
             if isinstance(error, sqlite3.NotSupportedError):
-                advice = "Reinstall that version, or move the file elsewhere."
+                advice = "Reinstall the newer version, or move the file elsewhere."
             reason = getattr(error, "strerror", error)
             log.warning("Cannot write %s: %s. %s", self._database.path, reason, advice)
 
