@@ -57,6 +57,9 @@ from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatGrant, SeatRecord, SeatTable, require_grant
 
+_ANY_VERSION = "0"
+"""Matches every license line. Used for suites, where only the component's version matters."""
+
 
 @fast_dataclass
 class SeatAllocation:
@@ -324,8 +327,9 @@ class SeatAllocator:
         """
         if not suite:
             return [(request, spans)]
-        # Only the feature's version matters, and version "0" matches every line of the suite.
-        suite_request = replace(request, id=SUITE_PREFIX + request.id, feature=suite, version="0")
+        suite_request = replace(
+            request, id=SUITE_PREFIX + request.id, feature=suite, version=_ANY_VERSION
+        )
         eligible = find_eligible_seats(suite_request, self.config, self.rules, self.wall_s)
         if isinstance(eligible, ApiResponse):
             return eligible
@@ -653,7 +657,7 @@ class SeatAllocator:
                     if not self._is_blocked_by_rules(queued, suites):
                         yield queued
                 elif not self._is_blocked_by_rules(queued, [pool]):
-                    yield replace(queued, feature=pool, version="0")
+                    yield replace(queued, feature=pool, version=_ANY_VERSION)
 
     def _queue_order(self, checkout_id: str) -> float:
         """Return a queued checkout's sequence number, or infinity if it is not queued."""
@@ -668,10 +672,15 @@ class SeatAllocator:
         """
         if self._violates_max_or_reserve(request):
             return True
-        return bool(suites) and all(
-            suite and self._violates_max_or_reserve(replace(request, feature=suite, version="0"))
-            for suite in suites
-        )
+        if not suites:
+            return False
+        for suite in suites:
+            if not suite:
+                return False
+            suite_request = replace(request, feature=suite, version=_ANY_VERSION)
+            if not self._violates_max_or_reserve(suite_request):
+                return False
+        return True
 
     def _check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.

@@ -494,9 +494,8 @@ class SeatSelector:
     ) -> bool:
         """Whether a seat-sharing group can safely take the name it would have on line ``target``.
 
-        A group's name is derived from its license line and holder, so a move can change it. The new
-        name must not collide with an existing group, the checkout being allocated, or another
-        holder that is being moved (from the seats in ``vacated``).
+        Checkouts find the group to join by a name derived from its license line, so a move can
+        rename it. The new name must be unique, and must only admit checkouts that its seats cover.
         """
         owner_seat = self.groups.owner(owner.group)
         if not owner_seat or owner_seat.grant != owner:
@@ -510,6 +509,16 @@ class SeatSelector:
         new_name = group_name(self.feature, target, owner.holder)
         if not new_name:  # The target line does not share seats, so nothing can collide.
             return True
+        return self._is_group_name_available(new_name, owner, target, vacated)
+
+    def _is_group_name_available(
+        self, new_name: str, owner: SeatGrant, target: PoolLine, vacated: Collection[int]
+    ) -> bool:
+        """Whether ``owner`` can use a sharing group name without colliding with another group.
+
+        Besides existing groups, check the names that may be about to be taken on license line
+        ``target``: by the new checkout, or by other holders moving from the ``vacated`` seats.
+        """
         if self.groups.owner(new_name) is not None:
             return False
         holders = [] if self.holder is None else [self.holder]

@@ -59,16 +59,22 @@ def find_locked_out_features(
         seats = count_seats(all_spans(lines))
         reason = _explain_denial(rules, feature, seats, _UNLISTED_CLIENTS[0])
         if not reason:
-            continue
+            continue  # Even a client that no rule mentions can get a seat.
         # A rule can apply to all features (None), this feature, or a package that contains it.
         scopes = {None, feature, *(line.package for line in lines)}
         feature_rules = (rule for scope in scopes for rule in allow_rules[scope])
         samples = _build_sample_clients(_iter_client_values(feature_rules, groups))
-        excludes_all = all(_is_excluded(rules, feature, client) for client in _UNLISTED_CLIENTS)
-        sample_denials = (_explain_denial(rules, feature, seats, client) for client in samples)
-        if excludes_all or (samples and all(sample_denials)):
+        if _denies_everyone(rules, feature, seats, samples):
             locked_out[feature] = reason
     return locked_out
+
+
+def _denies_everyone(rules: OptionRules, feature: str, seats: int, samples: list[Holder]) -> bool:
+    """Whether a catch-all EXCLUDE rule applies, or there are ``samples`` and all are denied."""
+    if all(_is_excluded(rules, feature, client) for client in _UNLISTED_CLIENTS):
+        return True
+    denials = (_explain_denial(rules, feature, seats, client) for client in samples)
+    return bool(samples) and all(denials)
 
 
 def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:

@@ -121,12 +121,16 @@ class UsageReportBuilder:
                         yield cursor, feature, "holders", entry
                     else:
                         yield cursor, feature, *self._describe_seat(seat, now)
-                for request in self.queue.peek(feature, MAX_PAGE_ENTRIES):
-                    record = self.table.first_seat(QUEUED_PREFIX + request.id)
-                    if record is not None and record.grant is not None:
-                        entry = self._build_entry(request.id, request, record.grant.granted_at)
-                        yield block_end, feature, "queue", entry
+                for entry in self._iter_queue_entries(feature):
+                    yield block_end, feature, "queue", entry
             block_start = block_end
+
+    def _iter_queue_entries(self, feature: str) -> Iterator[Mapping[str, object]]:
+        """Yield up to one page of report entries for the checkouts waiting for a feature."""
+        for request in self.queue.peek(feature, MAX_PAGE_ENTRIES):
+            record = self.table.first_seat(QUEUED_PREFIX + request.id)
+            if record is not None and record.grant is not None:
+                yield self._build_entry(request.id, request, record.grant.granted_at)
 
     def _describe_seat(
         self, seat: SeatRecord, now: float

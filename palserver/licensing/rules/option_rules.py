@@ -110,12 +110,7 @@ class OptionRules:
         # MAX rules for ALL_USERS or ALL_GROUPS, by feature. They need each client's groups.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
         for rule in filter(self._applies_to_licensed_version, options.enforced_rules):
-            self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
-            if rule.limits_each:
-                self._default_max_rules.setdefault(rule.feature, []).append(rule)
-            elif rule.type and rule.name:
-                key = rule.feature, rule.keyword, (rule.type, rule.name)
-                self._by_target.setdefault(key, []).append(rule)
+            self._index_rule(rule)
         groups = [(group.kind, group.name) for group in options.groups if self._default_max_rules]
         targets = [target for _, _, target in self._by_target]  # Such as ("USER", "ann").
         self._matcher = make_matcher(options, [*targets, *groups])
@@ -125,6 +120,15 @@ class OptionRules:
         self._cached_quotas = lru_cache(maxsize=10_000)(self._find_quotas)
         self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
         self.count_reserved_for_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
+
+    def _index_rule(self, rule: OptionRule) -> None:
+        """Index a rule by feature and keyword, and by the user, host or group that it targets."""
+        self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
+        if rule.limits_each:  # A default quota for ALL_USERS or ALL_GROUPS.
+            self._default_max_rules.setdefault(rule.feature, []).append(rule)
+        elif rule.type and rule.name:
+            key = rule.feature, rule.keyword, (rule.type, rule.name)
+            self._by_target.setdefault(key, []).append(rule)
 
     def check_access(self, feature: str, holder: Holder) -> ApiResponse | None:
         """Return an error if EXCLUDE or INCLUDE rules deny this holder access to a feature."""

@@ -75,14 +75,10 @@ class ReservationCounter:
     def first_unused_line(self) -> int:
         """Return the line number of the first RESERVE rule with an unused seat, or 0."""
         unused = self._unused_after_assignment(Counter())
-        return next(
-            (
-                line
-                for line in self._sizes
-                if unused.get(line, self._left_after_single_matches(line))
-            ),
-            0,
-        )
+        for line in self._sizes:
+            if unused.get(line, self._left_after_single_matches(line)):
+                return line
+        return 0
 
     def preview_checkout(
         self, rules: ReserveLines, count: int, tentative_seats: Counter[ReserveLines]

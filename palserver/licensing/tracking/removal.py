@@ -83,10 +83,13 @@ def iter_unlicensed_leases(
         lines = config.lines.get(feature, ())
         latest_expiry = max([line.until_s for line in lines], default=NEVER)
         if min(grant.license_expires_at, latest_expiry) > cutoff:
-            continue
+            continue  # Still licensed, or within the grace period.
         valid_lines = [line for line in lines if line.from_s <= wall_s and line.until_s > cutoff]
         capacity = count_seats(all_spans(valid_lines))
-        has_room = table.seats_in_use(feature) - revoked_seats.setdefault(feature, 0) <= capacity
-        if not (has_room and any(covers_version(line, grant.version) for line in valid_lines)):
-            revoked_seats[feature] += 0 if is_group_member(seat) else grant.count
-            yield checkout_id
+        still_in_use = table.seats_in_use(feature) - revoked_seats.setdefault(feature, 0)
+        has_room = still_in_use <= capacity
+        if has_room and any(covers_version(line, grant.version) for line in valid_lines):
+            continue
+        if not is_group_member(seat):  # Members only share another lease's seats.
+            revoked_seats[feature] += grant.count
+        yield checkout_id

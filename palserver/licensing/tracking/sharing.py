@@ -270,14 +270,7 @@ class SharingGroupIndex:
         successor's member record. It is empty if there is no successor.
         """
         grant = require_grant(owner)
-        members = self._members.get(grant.group)
-        if not members or not self._is_owner(grant):
-            return ()
-        # Members are keyed by (seat count, version). Prefer the highest, then the latest to join.
-        keys = sorted(members, key=lambda key: (key[0], version_key(key[1])), reverse=True)
-        ranked_ids = (member_id for key in keys for member_id in reversed(members[key]))
-        successor_id = next((member_id for member_id in ranked_ids if member_id not in leaving), "")
-        successor = self._table.first_seat(successor_id)
+        successor = self._choose_successor(grant, leaving)
         if successor is None:
             return ()
         seats = self._table.seats_held_by(grant.id)[: require_grant(successor).count]
@@ -288,6 +281,20 @@ class SharingGroupIndex:
         # Preserve the highest sequence number, or the next master could reissue a fencing token.
         highest_seq = max(successor.seq, owner.seq)
         return (*transfers, replace(successor, version=version, seq=highest_seq, grant=None))
+
+    def _choose_successor(self, owner: SeatGrant, leaving: Collection[str]) -> SeatRecord | None:
+        """Pick the group member that inherits a departing owner's shared seats, if any remains.
+
+        It must be the one that needs the most seats, so that there are enough for all the others.
+        """
+        members = self._members.get(owner.group)
+        if not members or not self._is_owner(owner):
+            return None
+        # Members are keyed by (seat count, version). Prefer the highest, then the latest to join.
+        keys = sorted(members, key=lambda key: (key[0], version_key(key[1])), reverse=True)
+        ranked_ids = (member_id for key in keys for member_id in reversed(members[key]))
+        successor_id = next((member_id for member_id in ranked_ids if member_id not in leaving), "")
+        return self._table.first_seat(successor_id)
 
     def update(self, records: Iterable[Record]) -> None:
         """Update the index of sharing groups. Call this before applying ``records`` to the table.
