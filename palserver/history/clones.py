@@ -26,10 +26,10 @@ log = logging.getLogger("palserver")
 
 
 def snapshot_standalone_history(state_dir: Path, name: str, cluster: str) -> None:
-    """Snapshot a standalone server's usage history before it joins a triad. Blocks.
+    """Snapshot a standalone server's usage history before it joins a cluster. Blocks.
 
-    The snapshot is tagged with an origin that all clones of the server share, so that reports can
-    count their common history only once.
+    The cluster's machines may be clones of this one, each with a copy of the same history. Their
+    snapshots then have the same "origin" tag, which lets reports count that history only once.
     """
     history = HistoryDatabase(state_dir, name)
     snapshot = state_dir / f"{STANDALONE_PREFIX}{name}"
@@ -38,15 +38,15 @@ def snapshot_standalone_history(state_dir: Path, name: str, cluster: str) -> Non
     temp_path = snapshot.with_suffix(".new")
     try:
         with closing(sqlite3.connect(history.path)) as original:
-            # Servers from a previous triad share a cluster ID without being clones, so the origin
-            # also includes the database's ID, if it already has one.
-            previous_id = "".join(value for (value,) in original.execute("SELECT id FROM identity"))
-            history.create()
+            # Ex-members of one cluster share its ID without being clones, so the tag also
+            # includes the database's ID, if it already has one.
+            database_id = "".join(value for (value,) in original.execute("SELECT id FROM identity"))
+            history.create()  # Assigns an ID if there is none.
             temp_path.unlink(missing_ok=True)
             create_private_database(temp_path)
             with closing(sqlite3.connect(temp_path)) as copy, copy:
                 original.backup(copy)
-                copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + previous_id])
+                copy.execute("CREATE TABLE origin AS SELECT ? AS name", [cluster + database_id])
         rename_with_retries(os.replace, str(temp_path), str(snapshot))
     except Exception as error:  # noqa: BLE001 - the history must not stop the server
         log.warning("Cannot write %s: %s. Reports may count cloned servers twice.", snapshot, error)

@@ -68,24 +68,28 @@ class DenialAggregator:
     """Suppresses repeated denials, and summarizes them periodically. Times are in seconds."""
 
     def __init__(self) -> None:
-        """Set up the bounded caches that are used to deduplicate denied checkouts."""
+        """Set up bounded caches, so that a client retrying a checkout cannot flood the logs."""
+        # Identical denials form a group, which is logged once per time window.
         self._groups: _LruCache[_DenialGroup] = OrderedDict()
-        # Client processes that have already been counted as unserved.
+        # Client processes that have already been counted as not getting a seat.
         self._unserved_jobs: _LruCache[bool] = OrderedDict()
         # Checkouts that were queued by an access rule, rather than a seat shortage.
         self._queued_by_rule: _LruCache[bool] = OrderedDict()
-        # Queued checkouts that are counted under `OTHER_USERS`.
-        self._queued_as_other: _LruCache[bool] = OrderedDict()
-        # The rate limit on new groups: when each address's allowance is full again.
+        # Queued checkouts from rate-limited addresses, which are counted without a user name.
+        self._queued_anonymously: _LruCache[bool] = OrderedDict()
+        # A token bucket per address limits new groups. This is when each bucket is full again.
         self._refilled_at: _LruCache[float] = OrderedDict()
-        # A heap of the open aggregation windows, as (end time, tiebreaker, group).
+        # A heap of the open time windows, as (end time, tiebreaker, group).
         self._windows: list[tuple[float, int, _DenialGroup]] = []
         self._tiebreaker = count()
 
     def aggregate(
         self, events: Iterable[UsageEvent], licensed_features: Container[str], now: float
     ) -> tuple[list[UsageEvent], list[CountedEvent]]:
-        """Return the events to log, without repeated denials, and those to count as usage."""
+        """Split license events into (events to log, events to count in the usage statistics).
+
+        Every denial is counted, but only the first of its kind in a time window is logged.
+        """
         to_log = []
         to_count = []
         for event in events:
@@ -155,16 +159,16 @@ class DenialAggregator:
     def _count_denial(
         self, denial: UsageEvent, group: _DenialGroup, licensed_features: Container[str], now: float
     ) -> CountedEvent:
-        """Convert a denial into a usage history entry.
+        """Convert a denied license checkout into an entry for the usage statistics.
 
-        Unlicensed features and users at a flooding address get placeholder names, so that a client
-        cannot create unlimited rows.
+        Clients choose the feature and user names. To bound the number of database rows, unknown
+        features and users at a rate-limited address are counted under placeholder names.
         """
         if denial.feature not in licensed_features:
             return CountedEvent("DENIED", UNLICENSED, None)
         user = str(denial.holder["user"])
         job = _job_key(denial)
-        if group.is_overflow:
+        if group.is_overflow:  # The address has exceeded its rate limit.
             user = OTHER_USERS
             job = (denial.feature, denial.address)
         # Count a seat shortage once per client process, however often it retries.
@@ -175,7 +179,7 @@ class DenialAggregator:
         """Count a queued checkout, and remember how to count it if it is abandoned."""
         if self._get_group(event, now).is_overflow:
             user = OTHER_USERS
-            _cache_put(self._queued_as_other, event.checkout.id, value=True, now=now)
+            _cache_put(self._queued_anonymously, event.checkout.id, value=True, now=now)
         if get_denial_reason(event) not in SHORTAGE_REASONS:
             _cache_put(self._queued_by_rule, event.checkout.id, value=True, now=now)
         return CountedEvent("QUEUED", event.feature, user, host=_event_host_key(event, user))
@@ -184,7 +188,7 @@ class DenialAggregator:
         """Count a checkout that left the queue without a seat."""
         was_queued_by_rule = self._queued_by_rule.pop(event.checkout.id, None)
         no_seat = not was_queued_by_rule and self._record_unserved(_job_key(event), now)
-        if self._queued_as_other.pop(event.checkout.id, None):
+        if self._queued_anonymously.pop(event.checkout.id, None):
             user = OTHER_USERS
         return CountedEvent("DEQUEUED", event.feature, user, no_seat, _event_host_key(event, user))
 

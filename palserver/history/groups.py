@@ -99,7 +99,10 @@ def summarize_by_group(
 def _sort_into_groups(
     options: OptionsFile, kind: str, rows: Iterable[UsageRow]
 ) -> Mapping[tuple[str, str], list[UsageRow]]:
-    """Bucket usage rows by (feature, group name), for the GROUP or HOST_GROUP definitions."""
+    """Index usage rows by (feature, group name), to report usage per department.
+
+    ``kind`` selects the options file's user groups ("GROUP") or host groups ("HOST_GROUP").
+    """
     targets = [(group.kind, group.name) for group in options.groups if group.kind == kind]
     if not targets:
         return {}
@@ -110,7 +113,7 @@ def _sort_into_groups(
     def find_groups(member: str) -> list[str]:
         # A member is a user name, or "ADDRESS HOST" in per-host rows.
         address, _, host = member.partition(" ")
-        # Clients report their own host name, so it must not be able to match an IP address.
+        # Ignore a host name that looks like an IP address: the client could be spoofing one.
         host = "" if address and is_like_address(host) else host
         client = {"user": member, "host": host, "address": normalize_ip_address(address)}
         return [name for _, name in matcher.find(client)] or [NO_GROUP]

@@ -37,7 +37,7 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 .peak { color: #3f83c9 } .short { color: #dd7a14 } .grid { stroke: #8884 }
 .limit { fill: none; stroke: currentColor; stroke-width: 2; stroke-dasharray: 6 3 }
 </style>
-<h1>Use of seats</h1>"""
+<h1>Seat usage</h1>"""
 
 LEGEND = (
     '<p><span class="peak">&#9632;</span> Daily peak &emsp;<span class="short">&#9632;</span>'

@@ -75,7 +75,7 @@ class UsageRecorder:
 
     def record(self, changes: Iterable[Change], events: Iterable[CountedEvent]) -> None:
         """Timestamp seat table changes and events, and queue them for `flush`."""
-        self._jobs.append(self._count(changes, events, self._now_s()))
+        self._jobs.append(self._update_counters(changes, events, self._now_s()))
 
     def accrue_time(self, limits: Mapping[str, int], *, end_term: bool = False) -> None:
         """Count held seats up to now. With ``end_term``, stop counting them afterward."""
@@ -124,10 +124,13 @@ class UsageRecorder:
         self._by_host.shift_clock(seconds)
         yield
 
-    def _count(
+    def _update_counters(
         self, changes: Iterable[Change], events: Iterable[CountedEvent], at_s: float
     ) -> Iterator[None]:
-        """Add seat changes and events to the usage counters, yielding so the caller can pause."""
+        """Update the per-host, per-user and total license usage, yielding so the caller can pause.
+
+        ``changes`` are seats taken (+1) or released (-1). ``events`` are checkouts, denials, etc.
+        """
         for record, delta in changes:
             # Names with a space are internal pools, such as the wait queue, rather than features.
             if isinstance(record, SeatRecord) and record.grant and " " not in record.feature:

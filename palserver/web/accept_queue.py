@@ -51,7 +51,7 @@ class AcceptQueue:
             self._take_slot(*self._queued.pop()[1:])
 
     def sweep(self) -> None:
-        """Close sockets whose clients have timed out, and admit any that outlasted the timeout."""
+        """Dequeue overdue sockets: close the abandoned ones, and admit those still connected."""
         cutoff = time.monotonic() - CLIENT_TIMEOUT_S
         while self._queued and self._queued[0][0] < cutoff:
             _, sock, address = self._queued.popleft()

@@ -32,7 +32,7 @@ IDLE_TIMEOUT_S = 3600
 
 CONNECTION_CLOSE_HEADER = b"connection", b"close"
 
-SEAT_PATHS = b"/v1/checkouts", b"/v1/renewals", b"/v1/returns", b"/v1/borrows"
+LICENSE_API_PATHS = b"/v1/checkouts", b"/v1/renewals", b"/v1/returns", b"/v1/borrows"
 """The paths that licensed applications use, as opposed to monitors and browsers."""
 
 
@@ -100,7 +100,7 @@ class ClientConnection(HttpToolsProtocol):
         self._header_bytes = 0
         self._headers_to_reparse = b""  # Set when an Upgrade header has been stripped.
         self._is_receiving = False
-        self.is_waiting_for_server = True  # Protects against eviction as idle.
+        self.is_waiting_for_server = True  # While True, it is not closed for being idle.
         self.deadline = NEVER
         self.tls: TimedSSLObject | None = None
 
@@ -167,8 +167,8 @@ class ClientConnection(HttpToolsProtocol):
             self._headers_to_reparse = self._serialize_headers_without_upgrade()
             return
         super().on_headers_complete()
-        # If TLS is configured, track the license clients that do not use it yet.
-        if self._manager.node.files.tls and not self.tls and self.url.startswith(SEAT_PATHS):
+        # If TLS is configured, track the clients that still use plain HTTP, to warn about them.
+        if self._manager.node.files.tls and not self.tls and self.url.startswith(LICENSE_API_PATHS):
             self._manager.node.plaintext_clients.add(self, self.address)
         cycle = self.cycle
         cycle.transport = self._response_buffer  # type: ignore[assignment]

@@ -104,7 +104,7 @@ class FairQueue(Generic[Ticket]):
         """Create an empty queue that shares the server's time fairly between client addresses.
 
         Args:
-            resolve: Called once per queued ticket, with True to admit it or False to reject it.
+            resolve: Called once per queued request, with True to admit it or False to reject it.
             write_cost_s: The estimated cost of storing a checkout, which is incurred in another
                 process and cannot be measured.
         """
@@ -115,8 +115,9 @@ class FairQueue(Generic[Ticket]):
         self._heaps: list[_BucketHeap[Ticket]] = [[] for _ in Priority]
         self._tiebreaker = count()
         self._fast_path_spent_s = 0.0  # Work admitted without queuing in this time slice.
-        self._throttled_at = LONG_AGO
-        # To detect contention: (address, time) of the last two clients to check out within budget.
+        self._overloaded_at = LONG_AGO  # When `throttle_all` was last called.
+        # Rate limits only apply while clients compete. To detect that, keep the (address, time) of
+        # the latest license checkout, and of the latest one from a different address.
         self._last_checkout = self._previous_checkout = "", LONG_AGO
 
     def get_bucket(self, priority: Priority, address: str) -> TokenBucket[Ticket]:
@@ -131,7 +132,7 @@ class FairQueue(Generic[Ticket]):
         """Admit a request without queuing if possible. On False, the caller must `enqueue` it."""
         # Rate limits only apply while another client is checking out a license, so remember the
         # last two addresses that did so within their fair share.
-        if bucket.priority in _CHECKOUT_PRIORITIES and not _is_over_share(bucket, now):
+        if bucket.priority in _CHECKOUT_PRIORITIES and not _exceeds_fair_share(bucket, now):
             last_address, _ = self._last_checkout
             if bucket.address != last_address:
                 self._previous_checkout = self._last_checkout
@@ -143,16 +144,19 @@ class FairQueue(Generic[Ticket]):
         return True
 
     def enqueue(self, bucket: TokenBucket[Ticket], ticket: Ticket, now: float) -> None:
-        """Queue a request, shedding the oldest ones if its client exceeds its fair share."""
+        """Queue a request, shedding the oldest ones if its client exceeds its fair share.
+
+        ``ticket`` is the caller's handle for the request, such as a future.
+        """
         queue = bucket.queue
         if not queue:
             self._push(bucket)
         queue.append((now, ticket))
-        # Reports can always be shed, but checkouts only if they would delay other work.
+        # Usage reports can always be shed, but license checkouts only if they delay other work.
         can_shed = bucket.priority is Priority.REPORT or (
             bucket.priority is Priority.CHECKOUT and self._has_contention(bucket, now)
         )
-        if can_shed and _is_over_share(bucket, now):
+        if can_shed and _exceeds_fair_share(bucket, now):
             while len(queue) > MAX_QUEUED:
                 _, oldest = queue.popleft()
                 self._resolve(oldest, False)  # Reject.
@@ -160,7 +164,7 @@ class FairQueue(Generic[Ticket]):
     def run_slice(self, now: float) -> float:
         """Admit one time slice's worth of queued requests, and return when to run the next."""
         self._fast_path_spent_s = 0.0
-        # A starved priority gets one request through, regardless of the budget.
+        # There is one heap per priority. To prevent starvation, each may admit one overdue request.
         for heap in self._heaps:
             if _is_starved(heap, now):
                 self._admit_next(heap, now)
@@ -176,7 +180,7 @@ class FairQueue(Generic[Ticket]):
 
     def throttle_all(self, now: float) -> None:
         """Temporarily hold every address to its fair share, even without competing clients."""
-        self._throttled_at = now
+        self._overloaded_at = now
 
     def prune_idle_buckets(self, now: float) -> None:
         """Discard the buckets that have refilled completely."""
@@ -233,17 +237,17 @@ class FairQueue(Generic[Ticket]):
         return bucket.ready_at > now and self._has_contention(bucket, now)
 
     def _has_contention(self, bucket: TokenBucket[Ticket], now: float) -> bool:
-        """Return whether this bucket competes with urgent work, and so must be rate limited.
+        """Return whether a client's rate limit should be enforced right now.
 
-        That is the case while all clients are throttled, and shortly after a checkout that the
-        bucket's requests could have delayed.
+        Spare capacity is free to use, so limits only apply shortly after the server was overloaded,
+        or after a license checkout that this client's requests could have delayed.
         """
-        if now < self._throttled_at + CONTENTION_WINDOW_S:
+        if now < self._overloaded_at + CONTENTION_WINDOW_S:
             return True
         address, checkout_at = self._last_checkout
         if address != bucket.address:
             return now < checkout_at + CONTENTION_WINDOW_S
-        # A client's checkout also takes precedence over its own other requests, but only briefly.
+        # The latest checkout was this client's own. That briefly limits its less urgent requests.
         is_checkout = bucket.priority in _CHECKOUT_PRIORITIES
         if not is_checkout and now < checkout_at + SAME_ADDRESS_WINDOW_S:
             return True
@@ -251,7 +255,7 @@ class FairQueue(Generic[Ticket]):
         return now < other_address_checkout_at + CONTENTION_WINDOW_S
 
 
-def _is_over_share(bucket: TokenBucket[Ticket], now: float) -> bool:
+def _exceeds_fair_share(bucket: TokenBucket[Ticket], now: float) -> bool:
     # A throttled bucket hovers around zero debt, hence the margin.
     return bucket.ready_at > now - MAX_DEBT_S
 

@@ -96,8 +96,8 @@ class LicenseApiEndpoint:
             return Priority.REPORT
         if isinstance(request, Status):
             return Priority.STATUS
-        # Check-ins and retries of an active checkout get STATUS priority, which is never shed.
-        # Shedding them would leave seats blocked, or cost the client its seat or queue position.
+        # This is a license check-in or checkout. If it refers to a seat that is already held or
+        # queued for, dropping it would leak or lose that seat, so use STATUS, which is never shed.
         if isinstance(request, Return):
             ids = request.ids
         else:
@@ -111,17 +111,18 @@ class LicenseApiEndpoint:
     def _prioritize_renewal(self, request: Renew, now: float) -> Priority:
         """Give a lease renewal top priority, unless it is for unknown leases or a rapid repeat.
 
-        The exceptions keep a misbehaving client from crowding out real renewals.
+        Those are demoted, so that a misbehaving client cannot crowd out real renewals: to STATUS
+        priority (rate limited), or to REPORT priority (also dropped under load).
         """
         lease_id = self._find_active_id(request.ids)
         if lease_id is None:
-            # REPORT is shed under load, and only the master can be sure that a lease is unknown.
+            # Only the master server can be sure that a lease is unknown.
             return Priority.REPORT if self._node.master else Priority.STATUS
         if now > self._window_started_at + REPEAT_RENEWAL_WINDOW_S:
             self._recently_renewed = set()
             self._window_started_at = now
         if lease_id in self._recently_renewed:
-            return Priority.STATUS  # Rate limited, but never shed.
+            return Priority.STATUS
         self._recently_renewed.add(lease_id)
         return Priority.RENEWAL
 

@@ -10,7 +10,7 @@ RESTORE_HINT = 'If two machines have lost their data, see "Restore a triad" in t
 def connectivity_advice(client_urls: Iterable[str], *, is_managed: bool) -> str:
     """Return the most likely fix for unreachable etcd members: start them, and open their ports.
 
-    A managed member's peer port is its client port plus one. That of an external etcd is unknown.
+    The peer port is only known if palserver runs etcd (``is_managed``): the client port plus one.
     """
     ports = {int(url.rpartition(":")[2]) for url in client_urls}
     if is_managed:

@@ -24,7 +24,7 @@ PROBE_INTERVAL_S = 2.0
 DEFRAGMENT_TIMEOUT_S = 120.0
 
 OUT_OF_SPACE_MESSAGE = (
-    "etcd is out of space (NOSPACE), so seats cannot be checked out or in. Run `etcdctl compact`,"
+    "etcd is out of space (NOSPACE), so checkouts and check-ins fail. Run `etcdctl compact`,"
     " `etcdctl defrag --cluster` and `etcdctl alarm disarm`, then enable automatic compaction."
 )
 
@@ -51,6 +51,7 @@ class EtcdHealthMonitor:
     """
 
     def __init__(self, etcd: EtcdClient) -> None:
+        """Start with etcd assumed healthy, and the first health check due immediately."""
         self._etcd = etcd
         self._status_by_url: dict[str, Json | EtcdError] = {}
         self._version_by_url: dict[str, str] = {}
@@ -60,6 +61,7 @@ class EtcdHealthMonitor:
         self._was_last_response_slow = False
         self.is_full = False
         self.last_error = ""
+        # The caller sets these if an etcd member runs on this machine.
         self.local_url = ""
         self.is_managed = False
         self.get_local_faults: Callable[[], Sequence[str]] = tuple
@@ -111,9 +113,9 @@ class EtcdHealthMonitor:
         return f"{self._connectivity_advice()} Also check the etcd addresses and certificates."
 
     def _explain_outage(self) -> str:
-        """Return the most specific known cause of the failed poll, and its most likely fix."""
+        """Tell the administrator why etcd is unavailable, and the most likely fix."""
         unreachable = self._unreachable_members()
-        local_faults = self.get_local_faults()
+        local_faults = self.get_local_faults()  # Known problems of this machine's etcd process.
         advice = self._connectivity_advice()
         no_quorum = f"etcd has no quorum. {advice} {RESTORE_HINT}"
         if any("no leader" in error for error in self._errors()):
@@ -213,7 +215,7 @@ class EtcdHealthMonitor:
     async def _probe_free_space(self) -> bool:
         """Update ``is_full`` by attempting a small write, and return whether etcd has space.
 
-        Listing the alarms instead would require etcd's root role.
+        Unrelated errors leave it unchanged. Listing the alarms would require etcd's root role.
         """
         try:
             await self._etcd.transact([self._etcd.put_op("probe", b"1")])

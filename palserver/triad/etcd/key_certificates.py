@@ -68,7 +68,7 @@ def derive_member_credentials(
     for hex_key in sorted({*trusted}):
         public_key = Ed25519PublicKey.from_public_bytes(bytes.fromhex(hex_key))
         anchors += _build_trust_anchor(public_key, server_key).public_bytes(PEM)
-    # With the CA in the chain, a peer's TLS probe can tell a wrong key from a file-based CA.
+    # Include the CA in the chain, so that a peer that rejects it can diagnose the cause.
     return MemberCredentials(anchors, [certificate, ca], key)
 
 

@@ -90,9 +90,9 @@ def explain_trust_failure(local: EtcdMember, peer: EtcdMember, result: Handshake
     if local.public_key and result is HandshakeResult.UNKNOWN_CA:
         return (
             f"{local.host} is missing the etcd certificate files that {peer.host} uses. Copy"
-            f" {CA_FILE} and {local.certificate_file} (from `palserver etcd-certificates`) next to"
-            f" its license, and restart it. If {peer.host} uses the etcd setting, add it on"
-            f" {local.host} too."
+            f" {CA_FILE} and {local.certificate_file} (from `palserver etcd-certificates`) to the"
+            f" license directory on {local.host}, and restart that server. If {peer.host} has an"
+            " `etcd` setting, copy that too."
         )
     if local.public_key and result is HandshakeResult.UNTRUSTED_KEY:
         return (
@@ -102,12 +102,13 @@ def explain_trust_failure(local: EtcdMember, peer: EtcdMember, result: Handshake
         )
     if local.public_key and result is HandshakeResult.REJECTED_BY_PEER:
         return (
-            f"The etcd member on {peer.host} rejects {local.host}, whose key is not in its"
-            f" license. {same_license} If {local.host} has been replaced, stop it."
+            f"The etcd member on {peer.host} rejects {local.host}, because its license does not"
+            f" list that server's key. {same_license} If {local.host} has been replaced, stop it."
         )
     if result is HandshakeResult.UNTRUSTED_KEY:
         return (
             f"{peer.host} is missing the etcd certificate files that {local.host} uses. Copy"
-            f" {CA_FILE} and {peer.certificate_file} next to its license, and restart it."
+            f" {CA_FILE} and {peer.certificate_file} to the license directory on {peer.host}, and"
+            " restart that server."
         )
     return ""

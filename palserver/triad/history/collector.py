@@ -28,8 +28,8 @@ class HistoryCollector:
         """Set up the etcd backups for ``file``, the usage history of the server ``name``."""
         self._etcd = etcd
         self._file = file
-        # A server that once ran standalone also backs up a snapshot of its history from that time,
-        # which lets reports detect usage that was duplicated by cloning the server.
+        # If this server ran standalone before, also back up its history from that time. Cloned
+        # machines share that history and its origin tag, so reports can avoid counting it twice.
         self._standalone_snapshot = HistoryDatabase(
             file.path.parent, STANDALONE_PREFIX + file.path.name
         )
@@ -42,7 +42,8 @@ class HistoryCollector:
 
         Neither is cached, because the administrator may replace the file.
         """
-        # The report reads any pre-migration snapshot from etcd, so make sure that it is uploaded.
+        # Any backup after the first holds the history from before this server joined the cluster.
+        # Reports always read that from etcd, so make sure that it is uploaded.
         for snapshot_backup in self.backups[1:]:
             await snapshot_backup.sync()
         # Do not create the optional per-host history, which most sites never use.
@@ -109,7 +110,7 @@ class HistoryCollector:
         """
         path = self._standalone_snapshot.path
         clones = defaultdict(list)
-        # Each server backs up its standalone history, labeled with the server that it came from.
+        # Group the histories by the server that they were cloned from.
         origins = await list_backups(self._etcd, path)
         for history_id, since in included:
             if origin := origins.get(history_id):

@@ -65,8 +65,8 @@ def have_diverged(local: MemberState, peer: MemberState) -> bool:
 def _can_precede(earlier: MemberState, later: MemberState) -> bool:
     """Return whether ``later`` could have evolved from ``earlier`` in the same etcd history.
 
-    Checkpoints are keys that are never deleted and only increase, so any other change means that
-    the members have diverged.
+    Each server periodically writes an increasing number to its own etcd key, its checkpoint. If one
+    has vanished, decreased or changed retroactively, the two etcd members have diverged.
     """
     if not earlier.checkpoints.keys() <= later.checkpoints.keys():
         return False

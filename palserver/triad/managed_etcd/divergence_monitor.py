@@ -84,7 +84,7 @@ class DivergenceMonitor:
         self.get_prefix: Callable[[], str | None] = lambda: None  # The triad's etcd key prefix.
         self.is_isolated = False  # The member conflicts with both peers, and must not run.
         self.is_outdated = False  # It was merely rolled back, so it can safely be replaced.
-        # The names of the peers whose data differs, by detection method.
+        # The peers whose data differs from ours, according to marker keys or to database hashes.
         self._checkpoint_conflicts: set[str] = set()
         self._hash_conflicts: set[str] = set()
         # The followers' last Raft positions, and for how many checks they have not moved.
@@ -105,11 +105,11 @@ class DivergenceMonitor:
         if self.is_outdated:  # A member that was merely rolled back is replaced automatically.
             return []
         if self.is_isolated:
-            problem = f"The etcd member on {local.host} is stopped: it conflicts with both peers."
+            problem = f"Stopped etcd on {local.host} because its data conflicts with both peers."
         elif names:
             problem = f"The etcd data on {local.host} conflicts with the data on {names}."
         elif self._stalled_checks >= MAX_STALLED_CHECKS:
-            problem = "The etcd members have a leader, but do not accept its log."
+            problem = "etcd has a leader, but replication to both followers has stalled."
         else:
             return []
         return [Alert(kind=ALERT_KIND, text=f"{_DIVERGED_MESSAGE} {problem}")]
@@ -277,7 +277,7 @@ async def _read_state(etcd: EtcdClient, member: EtcdMember, prefix: str) -> Memb
 def _parse_state(
     etcd: EtcdClient, prefix: str, response: Json, *, is_linearizable: bool
 ) -> MemberState:
-    """Extract each server's checkpoint and the current revision from an etcd response."""
+    """Parse an etcd response into the state that is compared to detect diverged members."""
     checkpoints = {
         key.removeprefix(CHECKPOINTS): Checkpoint(int(entry.value), entry.mod_revision)
         for key, entry in etcd.parse_entries(response).items()

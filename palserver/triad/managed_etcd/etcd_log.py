@@ -18,9 +18,9 @@ MAX_TAIL_BYTES = 1 << 16
 MAX_ERROR_LENGTH = 300
 
 OUTDATED_DATA_MESSAGE = (
-    "Its data is outdated, and will be replaced once both other members are reachable. If another"
-    " machine has taken its place and you want this one back, delete the `etcd` subdirectory of its"
-    f" state directory. {RESTORE_HINT}"
+    "The member's data is outdated and will be resynchronized once both peers are reachable. If"
+    " this machine was replaced and should rejoin the cluster, delete the `etcd` subdirectory of"
+    f" its state directory. {RESTORE_HINT}"
 )
 
 _OUTDATED_DATA = re.compile(r"tocommit\(\d+\) is out of range|permanently removed")
@@ -55,7 +55,7 @@ def explain_exit(log_text: str, connectivity_advice: str) -> str:
         return OUTDATED_DATA_MESSAGE
     if "has already been bootstrapped" in log_text:
         return (
-            "It has no data, and can only join while both other members are reachable."
+            "The member has no data and can only join the cluster while both peers are reachable."
             f" {connectivity_advice} {RESTORE_HINT}"
         )
     for line in filter(_FATAL_ERROR.search, log_text.splitlines()):
@@ -74,7 +74,7 @@ def rejected_peer_alerts(host: str, log_text: str) -> list[Alert]:
         return []
     text = (
         f"The etcd member on {host} is rejecting connections from {abbreviate_names(addresses)},"
-        " because the source address does not match the peer's SERVER host. Make that host name"
-        " resolve to this address too, or change the source address of the peer's route."
+        " because the source address does not match the peer's SERVER host. Add the address to"
+        " that host's DNS records, or make the peer connect from its SERVER address."
     )
     return [Alert(kind="etcd", text=text)]

@@ -18,9 +18,9 @@ MEMBER_CHANGE_TIMEOUT_S = 30.0
 RETRY_INTERVAL_S = 0.5
 
 REBUILD_ADVICE = (
-    "Give all three servers the license for the current machines. If two machines were replaced,"
+    "Install the current license on all three servers. If two machines were replaced,"
     " rebuild etcd: stop all three servers, delete the `etcd` subdirectory of each state directory,"
-    " and start them again, the surviving one first. No seats are lost."
+    " and restart them, beginning with the surviving server. No seats are lost."
 )
 
 
@@ -45,7 +45,7 @@ async def replace_lost_member(
             if entry is None:
                 await etcd.call("cluster/member/add", {"peerURLs": [new_url]})
             elif entry["peerURLs"] == [new_url] and not entry.get("name"):  # Added, not started.
-                report(f"etcd is waiting for the new member {new_member.name}.")
+                report(f"etcd is waiting for the new member {new_member.name} to start.")
                 return
             else:
                 await _ensure_member_is_down(etcd, entry)

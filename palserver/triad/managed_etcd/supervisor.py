@@ -109,10 +109,10 @@ class EtcdSupervisor:
         self._bootstrap_marker = self._data_dir.with_name(f"{self._data_dir.name}.new")
         self._log_path = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
-        self._is_outdated = False
-        self._has_wrong_cluster = False
+        self._has_outdated_data = False
+        self._has_wrong_cluster = False  # It bootstrapped a cluster when it should have joined one.
         self.divergence = DivergenceMonitor(self._data_dir)
-        for port in (self._local.port, self._local.port + 1):
+        for port in (self._local.port, self._local.port + 1):  # The client and peer ports.
             _check_port_free(listen_address(self._local.host), port)
 
     @property
@@ -134,6 +134,7 @@ class EtcdSupervisor:
         The supervising task notices the new credentials, and restarts etcd to apply them.
         """
         new_local, licensed_members = configuration.find_etcd_members(self._settings, files)
+        # Only the key changes: the local member keeps its name and address until a server restart.
         self._local = replace(self._local, public_key=new_local.public_key)
         members = reconcile_members(self.members, licensed_members)
         members[licensed_members.index(new_local)] = self._local
@@ -182,7 +183,7 @@ class EtcdSupervisor:
         while self.divergence.is_isolated and not self.divergence.is_outdated:
             self._publish_alerts([])
             await asyncio.sleep(POLL_INTERVAL_S)
-        self._is_outdated |= self.divergence.is_outdated
+        self._has_outdated_data |= self.divergence.is_outdated
 
     @asynccontextmanager
     async def _connect(self, urls: list[str]) -> AsyncIterator[EtcdClient]:
@@ -214,7 +215,7 @@ class EtcdSupervisor:
         self._alerts[:] = [*divergence_alerts, *self._peer_alerts, *process_alerts]
 
     async def _supervise(self) -> None:
-        """Run etcd until canceled. After a failure, warn and restart with exponential backoff."""
+        """Run etcd until cancelled. After a failure, warn and restart with exponential backoff."""
         async with self._connect(self.urls) as etcd:
             await self.divergence.check_saved_state(etcd, self._local, self._peers)
         delay_s = POLL_INTERVAL_S
@@ -265,7 +266,7 @@ class EtcdSupervisor:
         if self._has_wrong_cluster:
             return "bootstrapped a new cluster, but its peers already have one."
         log_text = etcd_log.read_tail(self._log_path, log_offset)
-        self._is_outdated = etcd_log.reports_outdated_data(log_text)
+        self._has_outdated_data = etcd_log.reports_outdated_data(log_text)
         cause = etcd_log.explain_exit(log_text, connectivity_advice(self.urls, is_managed=True))
         if credentials:
             version_output = await asyncio.to_thread(versions.read_version_output, self._program)
@@ -275,8 +276,8 @@ class EtcdSupervisor:
     async def _monitor_process(self, process: subprocess.Popen[bytes], log_offset: int) -> int:
         """Scan and rotate etcd's log until the process exits or must be stopped.
 
-        Each scan replaces the warnings about earlier failures. Returns the offset at which this
-        process's output starts, which rotation resets to 0.
+        Each scan refreshes the warnings about rejected peers, and clears those about past crashes.
+        Returns where this process's output starts in the log: ``log_offset``, or 0 after rotation.
         """
         initial_credentials = self._credentials
         next_scan_at = clock.elapsed_s() + LOG_SCAN_INTERVAL_S
@@ -344,13 +345,14 @@ class EtcdSupervisor:
         """
         has_data = any(self._data_dir.glob("member/wal/*.wal")) and not self._has_wrong_cluster
         self._has_wrong_cluster = False
-        if has_data and not self._is_outdated:
+        if has_data and not self._has_outdated_data:
             return False
         async with self._connect(self._peer_urls) as etcd:
             requests = [_list_members(etcd, url) for url in self._peer_urls]
             member_list = max(await asyncio.gather(*requests), key=len)
             local_entry = self._find_local_entry(member_list)
-            was_replaced = has_data and not local_entry  # Do not evict the replacement.
+            # If another machine has taken over this member's slot, joining would evict it.
+            was_replaced = has_data and not local_entry
             if not member_list or _is_awaiting_bootstrap(local_entry) or was_replaced:
                 if not has_data:
                     make_private_directory(self._etcd_dir)

@@ -216,9 +216,9 @@ def test_followers_that_never_accept_the_log_of_their_leader_are_reported(cluste
     assert not cluster.check(MAX_STALLED_CHECKS)
     cluster.own.status["raftIndex"] += 1
     assert not cluster.check(MAX_STALLED_CHECKS)
-    assert "do not accept its log" in cluster.check()
+    assert "has stalled" in cluster.check()
     cluster.set_peers(is_up=False)
-    assert "do not accept its log" in cluster.check()
+    assert "has stalled" in cluster.check()
     cluster.own.has_quorum = True
     assert not cluster.check()
 

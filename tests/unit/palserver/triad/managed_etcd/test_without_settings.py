@@ -156,7 +156,7 @@ def test_an_installation_names_the_ports_and_the_other_servers(machine, monkeypa
     said = capsys.readouterr().out
     assert f"port {machine.port} for the clients, and for 127.0.0.2 and 127.0.0.3." in said
     assert "ports 2479 and 2480 for 127.0.0.2 and 127.0.0.3 only." in said
-    assert "waits for 127.0.0.2 or 127.0.0.3" in said
+    assert "for 127.0.0.2 or 127.0.0.3" in said
 
 
 def test_a_machine_whose_key_stays_keeps_its_host_until_a_restart():
