@@ -126,7 +126,8 @@ class LogReplicator:
         else:
             # The follower is out of sync. Send one probe with our log position, so that it can
             # fetch what it is missing. Further probes are paced by its heartbeat responses.
-            follower.needs_probe = follower.acked_op is not None
+            was_in_sync = follower.acked_op is not None
+            follower.needs_probe = was_in_sync
             follower.acked_op = None
 
     def on_caught_up(self, role: Role, op: int) -> None:

@@ -31,7 +31,8 @@ class TableLogReplayer:
         Ordinary records apply immediately. Chunks of a peer's snapshot (`AppendPiece`) are buffered
         until their commit marker (`AdoptPieces`), so an interrupted transfer has no effect.
         """
-        self.log_record_count += 0 if isinstance(entry, AdoptPieces) else len(entry.records)
+        if not isinstance(entry, AdoptPieces):
+            self.log_record_count += len(entry.records)
         if isinstance(entry, AppendRecords):
             self.lineage = entry.lineage  # Advance the log position.
             self._merge(entry.records)

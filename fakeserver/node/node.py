@@ -190,6 +190,10 @@ class NodeStateMachine:
         if now >= self._next_prune_at:
             self._next_prune_at = now + self.config.heartbeat_s
             self._replica.durable.table.prune_tombstones(before=now - self._tombstone_lifetime_s)
+        return self._next_client_deadline(now)
+
+    def _next_client_deadline(self, now: float) -> float:
+        """Return when the next request times out or, on the master, the next lease expires."""
         deadline = min(self._long_polls.next_deadline, self._uncommitted.next_deadline)
         if self._service is None or self._replica.state is not ReplicaState.SERVING:
             return deadline

@@ -377,8 +377,9 @@ class NodeDriver:
         is_redundant_ack = False
         if isinstance(message, peer_messages.AppendResponse) and message.accepted:
             version = RecordVersion(message.term, message.op)
-            # Apart from the term's initial no-op, an operation needs only one follower's ack.
-            is_redundant_ack = version <= self._highest_acked and message.op > BARRIER_OP
+            # One follower's ack commits an operation, so no client waits for the second one.
+            is_committed = version <= self._highest_acked
+            is_redundant_ack = is_committed and message.op > BARRIER_OP
             self._highest_acked = max(self._highest_acked, version)
         if is_redundant_ack and message.sender is Role.TERTIARY:
             # The third node never becomes master, so it may lag. Delaying its ack lets more

@@ -55,7 +55,9 @@ def migrate_table(path: Path) -> None:
     # detects the data loss. A complete format 1 log has at least one batch.
     is_torn = not batches or batches[-1] is None
     content = encode_line({**header, "format": FORMAT}) + encode_line(entry)
-    _replace_atomically(path, content + b"torn" if is_torn else content)
+    if is_torn:
+        content += b"torn"
+    _replace_atomically(path, content)
 
 
 def _build_log_entry(records: Iterable[Mapping[str, Any]]) -> dict[str, object]:
