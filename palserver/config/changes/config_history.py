@@ -175,8 +175,7 @@ def _list_warnings(baseline: ConfigSnapshot, current: ConfigSummary, wall_s: flo
     usage = baseline.usage._replace(held=anonymized)
     impact = assess_change(baseline.config, current, usage, PreviousServerGroups(), wall_s)
     texts = [
-        f"The server started with files that a reread would have rejected. {problem}"
-        for problem in impact.problems
+        f"`palserver reread` would reject these files. {problem}" for problem in impact.problems
     ]
     return texts + (impact.warnings if wall_s < baseline.until_s + WARNING_DURATION_S else [])
 

@@ -132,7 +132,7 @@ def _warn_about_new_addresses(
     swap_hint = ""
     # Swapping with the tertiary helps only if that leaves no unknown master candidate.
     if len(unknown) == 1 and matches_any_server(new[-1], known):
-        swap_hint = " Alternatively, make that machine the tertiary, which never becomes master."
+        swap_hint = " Or make that machine the tertiary, which is never master."
     for role, name in unknown.items():
         if len(new) == 1:
             yield (
@@ -141,9 +141,9 @@ def _warn_about_new_addresses(
             )
         else:
             yield (
-                f"{name} is a new address for the {role}. When it becomes master, clients"
-                f" configured only for {before.servers} will lose their seats. Redirect them"
-                f" first: `palclient redirect --to {after.servers}`.{swap_hint}"
+                f"{name} is a new address for the {role}. If it becomes master, clients using"
+                f" {before.servers} will lose their seats. Run"
+                f" `palclient redirect --to {after.servers}` on them first.{swap_hint}"
             )
 
 
