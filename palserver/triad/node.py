@@ -157,14 +157,16 @@ class TriadNode(ServerNode):
         shared_config = replace(
             self.config, triad=tuple(info.servers), heartbeat_s=self.store.lease_ttl_s, ttl_s=ttl_s
         )
-        # Release 0.3.0 compares `digests` during a rolling upgrade, so that field covers only the
-        # license lines that 0.3.0 supported. `served_digests` covers all lines in use.
+        # During a rolling upgrade, peers on 0.3.0 hash only the license lines that they support, so
+        # publish that variant as well as the complete one.
         legacy_pools = build_pool_lines(files.legacy_license)
         self.digests = digest_configuration(shared_config, files.options, legacy_pools)
+        legacy_digests = with_access_keys(self.digests, files.access_keys)
+        complete_digests = digest_configuration(shared_config, files.options)
         self.store.local = replace(
             info,
-            digests=with_access_keys(self.digests, files.access_keys),
-            served_digests=digest_configuration(shared_config, files.options),
+            digests=legacy_digests,
+            served_digests=complete_digests,
             history=self.history.user_history.id,  # Lets usage reports detect a lost database.
         )
 
@@ -262,7 +264,8 @@ class TriadNode(ServerNode):
         if cluster.local.servers != servers:
             return False
         master = cluster.other_servers.get(cluster.master) if self.store.view().master else None
-        return super().is_in_production() or (master is not None and master.servers == servers)
+        master_has_same_servers = master is not None and master.servers == servers
+        return super().is_in_production() or master_has_same_servers
 
     def is_store_lagging(self) -> bool:
         """Whether to pause client requests because the etcd lease renewal is overdue.

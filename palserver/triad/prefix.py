@@ -76,8 +76,9 @@ class KeyPrefixFinder:
         self._saved: object = None
         with suppress(OSError, ValueError, LookupError, TypeError):
             self._saved = saved = read_json(self._path)
+            is_valid = str(saved["prefix"]).startswith(ROOT_PREFIX)
             # Require a server in common, in case the state directory came from another triad.
-            if str(saved["prefix"]).startswith(ROOT_PREFIX) and {*saved["servers"]} & {*servers}:
+            if is_valid and set(saved["servers"]) & set(servers):
                 etcd.prefix = saved["prefix"]
 
     async def find(self, local: PublishedServerInfo, cluster_id: str) -> str:

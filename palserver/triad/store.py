@@ -344,11 +344,13 @@ class EtcdStore:
         A peer may have started serving standalone during the outage, so electing a master could
         cause split-brain. Brief outages are ignored.
         """
-        if self.cluster.peers:
-            if clock.elapsed_s() > self._quorum_valid_until + QUORUM_LOSS_GRACE_S:
-                await self._probe_loop.stop()
-                self.prober.has_probed = False
-            self._quorum_valid_until = self._elector.lease_valid_until
+        if not self.cluster.peers:
+            return
+        was_quorum_lost = clock.elapsed_s() > self._quorum_valid_until + QUORUM_LOSS_GRACE_S
+        if was_quorum_lost:
+            await self._probe_loop.stop()  # Discard any probes that began during the outage.
+            self.prober.has_probed = False
+        self._quorum_valid_until = self._elector.lease_valid_until
 
     async def _stop_stalled_watches(self) -> None:
         """Stop the etcd watches if they may have stalled, so that the caller can restart them.
@@ -439,7 +441,8 @@ class EtcdStore:
         is_etcd_behind = cluster.local.has_lost_write or not cluster.is_bootstrapped
         lineage = self._replica.lineage if is_etcd_behind else cluster.lineage
         is_lease_valid = clock.elapsed_s() < self._elector.lease_valid_until
-        peer_roles = {cluster.get_role(peer.server) for peer in cluster.peers if is_lease_valid}
+        peers = cluster.peers if is_lease_valid else []
+        peer_roles = {cluster.get_role(peer.server) for peer in peers}
         can_serve = peer_roles and not cluster.repair_source
         master = cluster.get_role(cluster.master) if can_serve else None
         cluster_id, term = self._advertised_cluster_and_term(lineage)

@@ -140,6 +140,17 @@ class TriadCommandHandler(AdminCommandHandler):
         # If the page is full, only gaps after its oldest event are relevant.
         is_page_full = events and len(events) == arguments["limit"]
         since_us = events[-1]["at_us"] if is_page_full else arguments.get("since_us", 0)
+        oldest_event_us = await self._oldest_event_times(responses)
+        warnings += self._lost_event_warnings(since_us, oldest_event_us)
+        return {"events": events, "missing": warnings}
+
+    async def _oldest_event_times(
+        self, responses: Mapping[str, Mapping[str, Any]]
+    ) -> dict[str, int]:
+        """Return when each server's audit log starts, in Unix microseconds, to detect gaps.
+
+        ``responses`` are the peers' responses to the ``events`` command, by server name.
+        """
         state_dir = self._node.settings.state_dir
         local_oldest_us = await asyncio.to_thread(read_oldest_event_us, state_dir)
         oldest_event_us = {self._node.name: local_oldest_us}
@@ -147,9 +158,8 @@ class TriadCommandHandler(AdminCommandHandler):
             if "result" in response:
                 oldest_event_us[name] = response["result"].get("first_us", MAX_TIMESTAMP_US)
             else:
-                oldest_event_us[name] = 0  # Avoids a second warning about this server.
-        warnings += self._lost_event_warnings(since_us, oldest_event_us)
-        return {"events": events, "missing": warnings}
+                oldest_event_us[name] = 0  # The failure is already reported, so assume no gap.
+        return oldest_event_us
 
     def _lost_event_warnings(
         self, since_us: int, oldest_event_us: Mapping[str, int]
@@ -169,8 +179,9 @@ class TriadCommandHandler(AdminCommandHandler):
         for history_id, (name, stepped_down_s) in cluster.lineage.meta.masters.items():
             until_s = stepped_down_s or clock.wall_s()
             log_start_us = oldest_event_us.get(name, MAX_TIMESTAMP_US)
+            was_replaced = history_id not in live_history_ids
             # Warn only if it was master during the period, and before its current log starts.
-            if history_id not in live_history_ids and since_us < until_s * 1e6 < log_start_us:
+            if was_replaced and since_us < until_s * 1e6 < log_start_us:
                 lost_until[name] = max(until_s, lost_until.get(name, 0.0))
         for name, until_s in lost_until.items():
             yield (

@@ -241,7 +241,8 @@ class ClusterState:
         Two servers are peers only if their licenses list each other. While a new license is being
         rolled out, both standbys can be running and yet have the master as their only peer.
         """
-        if any(peer.server != self.master for peer in self.peers):
+        has_standby_peer = any(peer.server != self.master for peer in self.peers)
+        if has_standby_peer:
             return False
         # It is a mismatch, rather than an outage, only if the other standby is running.
         master = self.other_servers.get(self.master)

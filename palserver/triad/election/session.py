@@ -136,7 +136,8 @@ class EtcdSession:
         response: Json = {}
         if self.lease_id:
             response = await self._etcd.call("lease/keepalive", {"ID": str(self.lease_id)})
-        if int(response.get("TTL", 0)) <= 0:
+        needs_new_lease = int(response.get("TTL", 0)) <= 0
+        if needs_new_lease:
             self.lease_id = 0
             self._is_registered = False
             response = await self._etcd.call("lease/grant", {"TTL": lease_ttl_s})
@@ -216,7 +217,7 @@ class EtcdSession:
             self._master_expiry = MasterLeaseExpiry()
         elif not is_already_recorded:
             self._master_expiry = MasterLeaseExpiry(
-                token, self._late_renewal_revision, queried_at, now + 1
+                token, self._late_renewal_revision, queried_at, expires_by=now + 1
             )
 
     @property

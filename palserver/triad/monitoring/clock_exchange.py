@@ -69,8 +69,8 @@ class PeerClockExchange:
             if entry.mod_revision > self._last_read_revision and is_last_read_recent:
                 with suppress(ValueError, TypeError, KeyError):
                     times = json.loads(entry.value)
-                    self.offsets_by_server[server] = ClockOffsets._make(
-                        times[name] - now for name in ClockOffsets._fields
+                    self.offsets_by_server[server] = ClockOffsets(
+                        wall_s=times["wall_s"] - now, trusted_s=times["trusted_s"] - now
                     )
         self._last_read_revision = self._session.revision
         self._last_read_started_at = read_started_at

@@ -55,7 +55,8 @@ def migrate_to_triad(state_dir: Path) -> None:
     path = state_dir / seat_file.SEATS_FILE
     marker_path = state_dir / seat_file.MARK_FILE
     # An empty database that has a marker file is corrupt. Open it, so that this is reported.
-    if not (_has_content(path) or (path.exists() and marker_path.exists())):
+    has_database = _has_content(path) or (path.exists() and marker_path.exists())
+    if not has_database:
         return
     with (
         closing(seat_file.SeatDatabase(state_dir)) as database,

@@ -282,7 +282,8 @@ def _can_apply_incrementally(lineage: SeatTableLineage, changes: Sequence[KeyVal
         rows = {entry.key: entry.value for entry in entries}
         previous = lineage
         lineage = lineage.with_changes(rows)
-        is_complete = WRITE_SIZE_KEY not in rows or rows[WRITE_SIZE_KEY] == b"%d" % (len(rows) - 1)
+        received_count = b"%d" % (len(rows) - 1)  # Excludes the size key itself.
+        is_complete = WRITE_SIZE_KEY not in rows or rows[WRITE_SIZE_KEY] == received_count
         if lineage.last_write.is_repair or not (is_complete and lineage.directly_follows(previous)):
             return False
     return True

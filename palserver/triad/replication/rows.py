@@ -165,21 +165,24 @@ def _atomic_groups(records: Sequence[Record]) -> Iterator[tuple[int, int]]:
     tombstone also ends a group. For example, grants of three seats and one seat end at 3 and 4.
     """
     size = 0
-    last: Record | None = None
+    previous_seat: SeatRecord | None = None
     for position, record in enumerate(records):
-        if last and (not isinstance(last, SeatRecord) or last.version != record.version):
+        continues_group = previous_seat and previous_seat.version == record.version
+        if position > 0 and not continues_group:
             yield position, size
             size = 0
         if isinstance(record, CheckoutTombstone):
             size += len(record.id)
-        elif isinstance(last, SeatRecord) and (last.seq, last.grant) == (record.seq, record.grant):
+            previous_seat = None
+            continue
+        if previous_seat and (previous_seat.seq, previous_seat.grant) == (record.seq, record.grant):
             # Another seat of the same grant adds only its index, of up to six digits.
             size += len("100000,")
         else:
             size += ROW_OVERHEAD_BYTES
             if grant := record.grant:
                 size += len((grant.holder_json + grant.nonce).encode())
-        last = record
+        previous_seat = record
     yield len(records), size
 
 

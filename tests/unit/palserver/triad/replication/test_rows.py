@@ -153,7 +153,7 @@ def test_a_copy_that_cannot_be_opened_is_named_with_a_remedy(tmp_path):
     (tmp_path / LOCAL_COPY_FILE).mkdir()
     with pytest.raises(ConfigError, match=f"Cannot use .*{LOCAL_COPY_FILE}") as caught:
         open_local_copy(tmp_path)
-    assert "path is a file" in caught.value.advice
+    assert "path is a writable file" in caught.value.advice
 
 
 def changes_of(*writes):
