@@ -39,8 +39,8 @@ def resolve_etcd_mode(settings: Settings, license_file: LicenseFile) -> Settings
         if settings.with_etcd is False:
             raise ConfigError(
                 f"{license_file.path} has three SERVER lines, which requires etcd.",
-                advice="Remove the line with-etcd = no. Alternatively, run etcd yourself (see"
-                " `palserver etcd-config`) and set --etcd URL,URL,URL.",
+                advice="Remove the line with-etcd = no to use managed etcd, or run etcd yourself"
+                " (see `palserver etcd-config`) and set --etcd URL,URL,URL.",
             )
         _reject_implicit_switch(settings.state_dir)
         return replace(settings, with_etcd=True)

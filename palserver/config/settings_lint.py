@@ -69,9 +69,7 @@ def lint_state_dir(settings: Settings) -> Iterator[Alert]:
             advice = _SEPARATE_LINES_ADVICE
         else:
             continue
-        caveat = (
-            "If the directory already contains seat data, stop the server and move the directory."
-        )
+        caveat = "To keep any existing seat data, stop the server and move the directory."
         yield Alert(kind="flags", text=f"The value of --state-dir {problem}. {advice} {caveat}")
         return
 

@@ -27,7 +27,11 @@ class LazySqliteStore:
     def __init__(
         self, state_dir: Path, cluster: str, before_opening: Callable[[Path], None]
     ) -> None:
-        """Create a store that leaves ``state_dir`` untouched until the server becomes master."""
+        """Create a store that opens its database only when the server becomes master.
+
+        A server started with the wrong license thus leaves its data untouched. ``before_opening``
+        is a hook for migrating that data.
+        """
         # The server replaces these two callbacks.
         self.on_change: Callable[[], None] = lambda: None
         self.get_highest_seen_term: Callable[[], int] = lambda: 0

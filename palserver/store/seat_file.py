@@ -77,11 +77,11 @@ class SeatDatabase:
         """
         self._for_import = for_import
         self.path = state_dir / SEATS_FILE
-        self._mark_path = state_dir / MARK_FILE
+        self._commit_marker_path = state_dir / MARK_FILE
         self._inserts_since_prune = PRUNE_BATCH_SIZE
         with self._translate_errors(), ExitStack() as cleanup:
             # A separate marker file records the last commit, so that data loss can be detected.
-            self._last_commit = self._read_mark()
+            self._last_commit = self._read_commit_marker()
             create_private_database(self.path)
             if self._last_commit is not None and not self.path.stat().st_size:
                 raise ValueError("it is missing or empty")
@@ -89,7 +89,7 @@ class SeatDatabase:
             cleanup.callback(self._db.close)
             self.cluster, self.term = self._load_or_create_cluster()
             self.begin_term()
-            self._mark_fd = open_private(self._mark_path, os.O_RDWR | os.O_CREAT)
+            self._commit_marker_fd = open_private(self._commit_marker_path, os.O_RDWR | os.O_CREAT)
             cleanup.pop_all()
 
     def begin_term(self) -> None:
@@ -153,18 +153,18 @@ class SeatDatabase:
         # Record the version in a separate marker file, so that lost commits can be detected.
         self._last_commit = records[-1].version
         with suppress(OSError):
-            os.lseek(self._mark_fd, 0, os.SEEK_SET)
-            os.write(self._mark_fd, b"%16d %16d\n" % self._last_commit)
+            os.lseek(self._commit_marker_fd, 0, os.SEEK_SET)
+            os.write(self._commit_marker_fd, b"%16d %16d\n" % self._last_commit)
 
     def close(self) -> None:
         """Close the files."""
         self._db.close()
-        os.close(self._mark_fd)
+        os.close(self._commit_marker_fd)
 
-    def _read_mark(self) -> RecordVersion | None:
+    def _read_commit_marker(self) -> RecordVersion | None:
         """Return the last commit's version from the marker file, or None if there is no file."""
         try:
-            term, op = map(int, self._mark_path.read_bytes().split())
+            term, op = map(int, self._commit_marker_path.read_bytes().split())
         except FileNotFoundError:
             return None
         except ValueError:

@@ -292,34 +292,37 @@ def _list_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[str]:
 
 
 def _list_license_changes(old: ConfigSummary, new: ConfigSummary) -> Iterator[str]:
-    """Describe license changes: first servers, seats and signing keys, then all other fields."""
-    # The fields that the final field-by-field diff must not repeat, by feature or line label.
-    reported: dict[str, Collection[str]] = {}
+    """Yield a readable diff of two licenses for the administrator.
+
+    Servers, seat counts and signing keys are summarized first. Any other differences in the license
+    terms follow, field by field.
+    """
+    summarized: dict[str, Collection[str]] = {}
     if old.servers != new.servers:
         yield f"SERVER lines: from {old.servers} to {new.servers}."
-        reported |= _list_redundant_server_fields(old, new)
+        summarized |= _list_redundant_server_fields(old, new)
     for feature in {**old.pools, **new.pools}:
         before = _format_seats(old, feature)
         after = _format_seats(new, feature)
         if before != after:
             yield f"{feature}: from {before} to {after}."
-            reported[feature] = SEAT_AND_DATE_FIELDS
+            summarized[feature] = SEAT_AND_DATE_FIELDS
         if feature in old.pools and feature in new.pools:
             keys = [key[:16] or "nobody" for key in new.signers[feature]]
             if old.signers[feature] != new.signers[feature]:
                 yield f"{feature}: now signed by {' and '.join(keys)}."
     if old.terms is not None and new.terms is not None and old.terms != new.terms:
         for label in {**old.terms, **new.terms}:
-            yield from describe_line_changes(label, old.terms, new.terms, reported.get(label, ()))
+            yield from describe_line_changes(label, old.terms, new.terms, summarized.get(label, ()))
 
 
 def _list_redundant_server_fields(
     old: ConfigSummary, new: ConfigSummary
 ) -> dict[str, Collection[str]]:
-    """Return the SERVER line fields to omit from a diff that already lists the new addresses.
+    """Return the fields of each SERVER line that would only add noise to a license diff.
 
-    Replacing one machine can shift the others to different lines. Their host IDs and keys have only
-    moved, so they are omitted too.
+    Hosts and ports are reported separately. Host IDs and keys matter only for a new machine, not
+    for one that has just moved to another line.
     """
     labels = [f"SERVER {number}" for number in (1, 2, 3)]
     old_machines = {_get_machine_identity(old, label) for label in labels}
@@ -351,13 +354,13 @@ def _list_certificate_changes(
     # host names they use.
     if new.issuer != old.issuer:
         yield (
-            "It has a different issuer. Clients cannot connect unless that issuer is in their"
-            " CAFILE or system trust store."
+            "The certificate has a different issuer. Clients cannot connect unless that issuer is"
+            " in their CAFILE or system trust store."
         )
     if dropped_names := [name for name in old.names if not new.matches_host(name)]:
         yield (
-            f"It no longer covers {abbreviate_names(dropped_names)}. Clients that use a removed"
-            " name cannot connect."
+            f"The certificate no longer covers {abbreviate_names(dropped_names)}. Clients that use"
+            " a removed name cannot connect."
         )
 
 

@@ -57,7 +57,7 @@ class ConfigHistory:
     """
 
     def __init__(self, state_dir: Path) -> None:
-        """Load the stored configuration history, tolerating a missing or corrupt file."""
+        """Load past configurations, to warn about harmful changes. Ignores an unreadable file."""
         self._path = state_dir / CONFIG_HISTORY_FILE
         self._saved_json = ""  # Used to skip redundant writes.
         self.last: ConfigSnapshot | None = None
@@ -87,38 +87,38 @@ class ConfigHistory:
 
     def alerts(
         self,
-        replaced: ConfigSnapshot | None,
+        previous: ConfigSnapshot | None,
         current: ConfigSummary,
         settings: Settings,
         wall_s: float,
     ) -> list[Alert]:
         """Return alerts for configuration changes that revoked seats or locked clients out.
 
-        ``replaced`` is the configuration that ``current`` just replaced, unless there is none or it
-        has already been recorded. Any client can read alerts, so they omit users and directories.
+        ``current`` is compared with the stored configurations, and with ``previous`` if given.
+        Any client can read alerts, so they omit user names and directories.
         """
         texts = [
             f"{strip_directories(text, settings)} {DISMISS_ADVICE}"
-            for snapshot in self._list_baselines(replaced, current, wall_s)
-            for text in _list_warnings(snapshot, current, wall_s)
+            for snapshot in self._list_configs_to_compare(previous, current, wall_s)
+            for text in _warn_about_change(snapshot, current, wall_s)
         ]
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
     def record(
         self,
-        replaced: ConfigSnapshot | None,
+        previous: ConfigSnapshot | None,
         current: ConfigSummary,
         usage: ClientUsage,
         wall_s: float,
     ) -> None:
         """Persist the current configuration, so that the next startup can detect harmful changes.
 
-        Earlier configurations, including the one just ``replaced``, are kept as long as comparing
-        against them produces a warning, so that it survives a restart. Write errors are ignored.
+        A change is harmful if it revokes seats or locks clients out. In that case the ``previous``
+        configuration is stored too, so that the warning survives a restart. Ignores write errors.
         """
-        baselines = self._list_baselines(replaced, current, wall_s)
+        old_configs = self._list_configs_to_compare(previous, current, wall_s)
         with_warnings = [
-            snapshot for snapshot in baselines if _list_warnings(snapshot, current, wall_s)
+            snapshot for snapshot in old_configs if _warn_about_change(snapshot, current, wall_s)
         ]
         self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
         if self.last and _is_triad(self.last.config) and not _is_triad(current):
@@ -138,24 +138,25 @@ class ConfigHistory:
                 write_json(self._path, data)
                 self._saved_json = text
 
-    def _list_baselines(
-        self, replaced: ConfigSnapshot | None, current: ConfigSummary, wall_s: float
+    def _list_configs_to_compare(
+        self, previous: ConfigSnapshot | None, current: ConfigSummary, wall_s: float
     ) -> list[ConfigSnapshot]:
-        """Return the earlier configurations to compare ``current`` with when generating warnings.
+        """Return the old configurations to diff against, to warn about changes that break clients.
 
-        These are the ones with outstanding warnings, followed by the one just ``replaced``.
+        Comparing only with ``previous`` would let a second restart hide a harmful change. So older
+        configurations are included until the administrator confirms the change.
         """
-        if replaced is None:
+        if previous is None:
             return self.unconfirmed
-        usage = replaced.usage._replace(recent_triad=self.recent_triad(wall_s))
-        replaced = replaced._replace(usage=usage)
+        usage = previous.usage._replace(recent_triad=self.recent_triad(wall_s))
+        previous = previous._replace(usage=usage)
         recent = [old for old in self.unconfirmed if wall_s < old.until_s + WARNING_DURATION_S]
         is_rollback = any(_is_equivalent(old.config, current, wall_s) for old in recent)
         if is_rollback:
-            # Clients still match the restored configuration. Backdate the snapshot to suppress
-            # the time-limited warnings about reconfiguring them.
-            replaced = replaced._replace(until_s=0.0)
-        return [*self.unconfirmed, replaced]
+            # Undoing a change needs no "reconfigure your clients" warning. That warning expires
+            # with the snapshot's age, so backdate the snapshot.
+            previous = previous._replace(until_s=0.0)
+        return [*self.unconfirmed, previous]
 
 
 def _is_triad(config: ConfigSummary) -> bool:
@@ -166,18 +167,19 @@ def _is_equivalent(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> b
     return not any(assess_change(one, other, ClientUsage(), PreviousServerGroups(), wall_s))
 
 
-def _list_warnings(baseline: ConfigSnapshot, current: ConfigSummary, wall_s: float) -> list[str]:
-    """Return warnings about a configuration change, without user names since clients see them.
+def _warn_about_change(old: ConfigSnapshot, current: ConfigSummary, wall_s: float) -> list[str]:
+    """Describe how the change from ``old`` to ``current`` harms clients, without naming users.
 
-    Serious problems are always reported; other warnings expire after `WARNING_DURATION_S`.
+    Problems such as lost seats are always reported. Reminders to reconfigure clients expire,
+    because the server cannot tell when that has been done.
     """
-    anonymized = [FeatureCheckouts(held.feature, held.version) for held in baseline.usage.held]
-    usage = baseline.usage._replace(held=anonymized)
-    impact = assess_change(baseline.config, current, usage, PreviousServerGroups(), wall_s)
+    anonymized = [FeatureCheckouts(held.feature, held.version) for held in old.usage.held]
+    usage = old.usage._replace(held=anonymized)
+    impact = assess_change(old.config, current, usage, PreviousServerGroups(), wall_s)
     texts = [
         f"`palserver reread` would reject these files. {problem}" for problem in impact.problems
     ]
-    return texts + (impact.warnings if wall_s < baseline.until_s + WARNING_DURATION_S else [])
+    return texts + (impact.warnings if wall_s < old.until_s + WARNING_DURATION_S else [])
 
 
 def _serialize_snapshot(snapshot: ConfigSnapshot) -> dict[str, object]:

@@ -99,7 +99,10 @@ def format_split_brain_warning(servers: Sequence[ServerStatus]) -> str:
 
 
 def format_blocked_reason(servers: Sequence[ServerStatus]) -> str:
-    """Explain that serving is paused to avoid split-brain with ``servers``; "" if none."""
+    """Explain that checkouts are paused because ``servers`` could grant the same seats.
+
+    They are one standalone server or a triad (three-server cluster). Returns "" if there are none.
+    """
     if not servers:
         return ""
     names = abbreviate_names(sorted({server.node for server in servers}))

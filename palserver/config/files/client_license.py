@@ -30,7 +30,9 @@ def format_client_license(license_file: LicenseFile, today: date) -> str:
         source_line.tokens[0].line: source_line
         for source_line in read_logical_lines(license_file.text, KEYWORDS, DiagnosticLog())
     }
-    licenses: list[FeatureLine | PackageLine] = [*_order_packages(license_file, today)]
+    licenses: list[FeatureLine | PackageLine] = [
+        *_sort_packages_for_old_clients(license_file, today)
+    ]
     licenses += [line for line in license_file.features if not line.superseded_by]
     lines = [_format_tokens(source_lines[server.line].tokens) for server in license_file.servers]
     lines += [f"VENDOR {vendor.name}" for vendor in license_file.vendors]
@@ -45,21 +47,23 @@ def _strip_private_notes(source_line: LogicalLine, line: FeatureLine | PackageLi
     return [token for token in source_line.tokens if token.key not in notes]
 
 
-def _order_packages(license_file: LicenseFile, today: date) -> list[PackageLine]:
-    """Return the licensed PACKAGE lines, sorted for compatibility with old clients.
+def _sort_packages_for_old_clients(license_file: LicenseFile, today: date) -> list[PackageLine]:
+    """Return the licensed PACKAGE lines (feature bundles), with the most complete ones first.
 
-    Clients up to 0.3.0 read only the first line for each package name and version, and reject any
-    component that it does not list. Old servers sent the first line in file order, so such clients
-    may depend on that line's components.
+    A package can be defined more than once, but clients up to 0.3.0 read only the first definition
+    and reject components that it omits. They may rely on the first one in the file, which is what
+    old servers sent.
     """
     enabled = [(feature, package) for feature, package, _ in iter_enabled_packages(license_file)]
     unexpired = {package.line for feature, package in enabled if not feature.is_expired(today)}
-    first_by_key = {_package_key(package): package for package in reversed(license_file.packages)}
+    first_definitions = {
+        _package_key(package): package for package in reversed(license_file.packages)
+    }
 
     def sort_key(package: PackageLine) -> tuple[bool, int, int, int]:
         # Prefer unexpired lines, then those with most of the original components, then larger ones.
         components = _component_counts(package)
-        original = _component_counts(first_by_key[_package_key(package)])
+        original = _component_counts(first_definitions[_package_key(package)])
         retained = sum(components.get(name, 0) >= count for name, count in original.items())
         return package.line not in unexpired, -retained, -len(components), package.line
 

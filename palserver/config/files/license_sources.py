@@ -92,20 +92,20 @@ def utc_day(wall_s: float) -> date:
 
 
 def read_license_sources(
-    settings: Settings, wall_s: float, only: Sequence[Path] = ()
+    settings: Settings, wall_s: float, override_paths: Sequence[Path] = ()
 ) -> tuple[LicenseSources, ValidationResult]:
     """Read the license and options files, and validate them as of ``wall_s``.
 
-    ``only`` overrides the configured license paths. Blocks. Raises ConfigError.
+    Blocks. Raises ConfigError.
     """
     paths = settings.licenses
     read = partial(_read_and_validate, settings=settings, wall_s=wall_s)
     try:
-        return read(paths, only=only)
+        return read(paths, override_paths=override_paths)
     except ConfigError:
         # Release 0.2.0 read only the last --license. For backward compatibility, invalid earlier
         # files must not prevent startup if the last one works on its own.
-        if only or len(paths) == 1 or not _is_last_license_sufficient(settings, wall_s):
+        if override_paths or len(paths) == 1 or not _is_last_license_sufficient(settings, wall_s):
             raise
     # Start with the last path and all directories, then add files one by one, skipping bad ones.
     accepted = {path for path in paths if path == paths[-1] or _is_license_directory(path)}
@@ -138,10 +138,10 @@ def read_unvalidated_license(paths: Sequence[Path]) -> LicenseFile:
 
 
 def _read_and_validate(
-    paths: Sequence[Path], settings: Settings, wall_s: float, only: Sequence[Path] = ()
+    paths: Sequence[Path], settings: Settings, wall_s: float, override_paths: Sequence[Path] = ()
 ) -> tuple[LicenseSources, ValidationResult]:
-    """Read the licenses in ``paths`` (or ``only``) and the options file, raising on any error."""
-    licenses = read_licenses(only or paths)
+    """Read and validate the license files and their options file, raising on any error."""
+    licenses = read_licenses(override_paths or paths)
     options_path = settings.options or find_options_file(licenses)
     sources = LicenseSources(
         licenses=licenses,
@@ -151,8 +151,8 @@ def _read_and_validate(
     )
     validation = sources.validate(wall_s)
     if validation.errors and validation.license.parts and sources.main is None:
-        # Several files were merged, and none takes precedence. Validate again against the one
-        # worth keeping, so that any conflict is blamed on the file that should be removed.
+        # The merged files may conflict, and none takes precedence. Pick one as the reference, so
+        # that the error tells the administrator to remove the others.
         preferred = choose_license_to_keep(
             licenses, utc_day(wall_s), read_license_paths(settings.state_dir)
         )

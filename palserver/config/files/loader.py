@@ -199,8 +199,8 @@ class LoadedFiles:
     def has_same_license_lines(self, other: LoadedFiles) -> bool:
         """Return whether switching to ``other`` would leave the license unchanged.
 
-        This compares the active lines, the legacy selection that peers hash to detect a mismatch,
-        and the license text that is sent to clients.
+        All three forms of the license must match: the one served, the one that cluster peers
+        compare (``legacy_license``), and the one sent to clients with signed responses.
         """
         return self is other or (
             self.license.text == other.license.text
@@ -299,13 +299,13 @@ def format_public_error(error: PalError, settings: Settings) -> str:
 
 
 def _load_files(
-    settings: Settings, running: ServerLine | None, only: Sequence[Path] = ()
+    settings: Settings, running: ServerLine | None, license_paths: Sequence[Path] = ()
 ) -> LoadedFiles:
-    """Load and validate all files, with no fallback. ``only`` overrides the license paths."""
+    """Load all files, with no fallback. ``license_paths`` overrides the settings."""
     wall_s = clock.wall_s()
     # Read the access keys first, so that one pasted into another file is redacted from messages.
     access_keys, access_key_warnings = read_access_keys(settings.access_keys)
-    sources, validation = read_license_sources(settings, wall_s, only)
+    sources, validation = read_license_sources(settings, wall_s, license_paths)
     licenses = sources.licenses
     options = sources.options
     license_file = validation.license

@@ -93,8 +93,8 @@ class ServerHistory:
     ) -> ServerHistory:
         """Return the history updated for a newly loaded license. The local server comes first.
 
-        Servers dropped from the license may still be granting the same seats, so they are recorded
-        as previous servers, which this server must wait for.
+        A server that was dropped from the license may still be running and granting the same seats.
+        Its address is kept in ``former``, so that this server can wait for it to stop.
         """
         if list(servers) == list(self.lines):
             return self

@@ -98,10 +98,10 @@ class PreviousServerGroups(NamedTuple):
 def classify_previous_servers(
     local: ServerStatus, history: ServerHistory, responses: Sequence[ServerStatus]
 ) -> PreviousServerGroups:
-    """Group the servers of an earlier license by their risk of split-brain with this server.
+    """Group the servers that this one replaces by the risk that both grant the same seats.
 
-    A server with an active master blocks this one if it is still on the wait list. Otherwise it is
-    competing, which only causes a warning. Unrelated servers that reuse an address are ignored.
+    Those with an active master are ``blocking`` while this server waits to take over, and only
+    ``competing`` (a warning) afterward. Unrelated servers that reuse an address are ignored.
     """
     rejoined = [server for server in responses if _is_self_or_peer(local, server)]
     running = [
@@ -168,10 +168,10 @@ def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerSt
 def _has_active_master(
     local: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]
 ) -> bool:
-    """Return whether ``other`` is granting seats, or follows a master that is."""
+    """Return whether ``other`` or its master is granting seats, which risks split-brain."""
     if other.is_master:
         return True
-    # A standby reports its master even if that master is blocked, so prefer the master's status.
+    # A standby cannot tell whether its master has paused, so prefer the master's own status.
     if masters := [server for server in running if server.node == other.master]:
         return masters[0].is_master
     # Previous peers keep reporting this server as master until its stale etcd key expires.
@@ -216,7 +216,7 @@ class StartupGate:
         self._awaited_at_start = history.awaited
         self._started_at = started_at
         self._master_seen_at = LONG_AGO
-        self._is_open = False
+        self._may_serve = False
 
     def update(
         self,
@@ -225,9 +225,9 @@ class StartupGate:
         responses: Sequence[ServerStatus],
         now: float,
     ) -> ServerHistory:
-        """Decide from new probe responses whether serving must pause to avoid split-brain.
+        """Pause or resume serving, based on the status of the servers that this one replaces.
 
-        ``responses`` come from the servers of an earlier license. Returns the updated history.
+        Serving while they are active would grant each seat twice. Returns the updated history.
         """
         running = classify_previous_servers(local, history, responses).running
         old_peers = self._find_old_peers_during_boot(local, running, now)
@@ -268,10 +268,11 @@ class StartupGate:
         ]
 
     def _update_blockers(self, awaited: Collection[str], now: float) -> None:
-        """Update which of the ``awaited`` servers keep this one from serving, to avoid split-brain.
+        """Set ``blocked_by`` to the old servers that must stop before this one can safely serve.
 
-        A server with an active master blocks until `RESTART_GRACE_S` after it was last seen. A
-        pending election can keep the gate closed, but cannot close it once it is open.
+        An active master blocks, and keeps blocking briefly after it disappears, in case it is only
+        restarting. Servers that are still electing a master delay startup, but never pause a
+        server that is already serving. Only addresses in ``awaited`` count.
         """
         previous = self.previous_servers
         if previous.blocking:
@@ -285,6 +286,6 @@ class StartupGate:
                 for server in previous.starting
                 if now < waiting_since + server.failover_s + ELECTION_GRACE_S
             ]
-            self.blocked_by = () if self._is_open else electing
+            self.blocked_by = () if self._may_serve else electing
         self.blocked_by = [server for server in self.blocked_by if server.address in awaited]
-        self._is_open = not self.blocked_by
+        self._may_serve = not self.blocked_by
