@@ -53,11 +53,9 @@ def create_app(
     console = with_fair_scheduling(ConsoleApp(node, run_command), Priority.REPORT, node, scheduler)
 
     def dispatch(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
-        app = (
-            console
-            if is_console_request(scope)
-            else monitoring_apps.get(scope["path"], license_api)
-        )
+        if is_console_request(scope):
+            return console(scope, receive, send)
+        app = monitoring_apps.get(scope["path"], license_api)
         return app(scope, receive, send)
 
     return dispatch

@@ -173,8 +173,9 @@ class FairQueue(Generic[Ticket]):
             spent_s += self._admit_next(next_heap, now)
         has_runnable = self._select_heap(now) or any(_is_starved(heap, now) for heap in self._heaps)
         if not has_runnable:
-            # Sleep until the first throttled bucket is ready.
-            return min((heap[0][0] for heap in self._heaps if heap), default=NEVER)
+            # Sleep until the first throttled client may proceed.
+            ready_times = (heap[0][0] for heap in self._heaps if heap)
+            return min(ready_times, default=NEVER)
         # After a large overrun, pause so that the event loop's other tasks can catch up.
         return now + spent_s / 4 if spent_s > 4 * SLICE_S else now
 

@@ -43,9 +43,8 @@ class MemberCredentials(NamedTuple):
     @property
     def identity_pem(self) -> bytes:
         """The certificate chain and private key as a single PEM file."""
-        return b"".join(certificate.public_bytes(PEM) for certificate in self.chain) + private_pem(
-            self.key
-        )
+        chain_pem = b"".join(certificate.public_bytes(PEM) for certificate in self.chain)
+        return chain_pem + private_pem(self.key)
 
 
 def derive_member_credentials(

@@ -179,12 +179,15 @@ async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
     """
     keys = await _list_keys(etcd, _key_prefix(file))
     # Keys have the form KIND/HISTORY_ID/..., and the server's name is written last.
-    names = {key.split("/")[1]: "" for key in keys}
+    server_names: dict[str, str] = {}
     for key in keys:
+        history_id = key.split("/")[1]
+        server_names.setdefault(history_id, "")
         if key.endswith(f"/{SERVER_KEY}"):
-            for entry in etcd.parse_entries(await etcd.read(etcd.key_range(key))).values():
-                names[key.split("/")[1]] = entry.value.decode()
-    return names
+            response = await etcd.read(etcd.key_range(key))
+            for entry in etcd.parse_entries(response).values():
+                server_names[history_id] = entry.value.decode()
+    return server_names
 
 
 async def read_backup(

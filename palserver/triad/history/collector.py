@@ -96,9 +96,8 @@ class HistoryCollector:
             backup_rows += await self._offset_cloned_usage(included, until)
         except EtcdError:
             return rows, {}
-        return rows + backup_rows, {
-            history_id: name for history_id, name in backups.items() if name
-        }
+        complete_backups = {history_id: name for history_id, name in backups.items() if name}
+        return rows + backup_rows, complete_backups
 
     async def _offset_cloned_usage(
         self, included: list[tuple[str, str]], until: str

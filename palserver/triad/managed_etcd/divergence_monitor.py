@@ -141,18 +141,26 @@ class DivergenceMonitor:
         has_quorum = any(read and read.is_linearizable for read in (state, *peer_states.values()))
         if has_quorum:
             self._stalled_checks = 0
-        # Once reported, a stall lasts until there is a quorum, even if a request times out.
-        elif self._stalled_checks < MAX_STALLED_CHECKS:
-            # A hung disk stalls etcd too, so a check only counts if this disk has just worked.
-            positions = await _read_positions(etcd, [local, *peers]) if is_saved else {}
-            self._count_stall(local, positions)
+        else:
+            await self._check_for_stall(etcd, local, peers, is_disk_working=is_saved)
         await self._compare_hashes(local, peers, tls)
 
-    def _count_stall(self, local: EtcdMember, positions: dict[str, RaftPosition]) -> None:
+    async def _check_for_stall(
+        self,
+        etcd: EtcdClient,
+        local: EtcdMember,
+        peers: Sequence[EtcdMember],
+        *,
+        is_disk_working: bool,
+    ) -> None:
         """Detect stalled Raft replication by counting checks in which neither follower advanced.
 
         A single follower can stall for harmless reasons, such as a slow snapshot transfer.
         """
+        if self._stalled_checks >= MAX_STALLED_CHECKS:
+            return  # Already reported. Only a quorum clears the alert, not a request timeout.
+        # A hung disk also stalls etcd, but must not be mistaken for diverged data.
+        positions = await _read_positions(etcd, [local, *peers]) if is_disk_working else {}
         has_both_followers = local.name in positions and len(positions) > 1
         if has_both_followers and positions == self._positions:
             self._stalled_checks += 1
