@@ -115,19 +115,18 @@ class ClockJumpMonitor:
         agree with each other and both differ from ``offset_s``, the local wall clock's offset from
         monotonic time.
         """
-        if not self.last_known_peers or any(
-            abs(peer.wall_s - offset_s) <= CLOCK_JUMP_THRESHOLD_S for peer in self.last_known_peers
-        ):
+        peers = self.last_known_peers
+        if not peers or any(_clocks_agree(peer.wall_s, offset_s) for peer in peers):
             return None
-        if len(self.last_known_peers) == 1:
+        if len(peers) == 1:
             # After a restart, only one peer may be known, so the local time before the jump is the
             # second vote. That time omits the downtime, so the closer clock wins instead of
             # requiring a match.
-            (only_peer,) = self.last_known_peers
+            (only_peer,) = peers
             pre_jump_s = self.local.trusted_s
             is_closer = abs(only_peer.wall_s - pre_jump_s) < abs(offset_s - pre_jump_s)
             return only_peer if is_closer else None
-        first, second = self.last_known_peers
+        first, second = peers
         if abs(first.wall_s - second.wall_s) > CLOCK_JUMP_THRESHOLD_S:
             return None
         return ClockOffsets(
@@ -144,23 +143,22 @@ class ClockJumpMonitor:
         step_s = offset_s - self.local.wall_s
         if abs(step_s) > CLOCK_JUMP_THRESHOLD_S:
             self._start_distrust(self.local._replace(wall_s=offset_s), elapsed_s)
-            if self._jumped_while_stopped and _is_plausible_downtime(
-                offset_s - self.local.trusted_s
-            ):
+            downtime_s = offset_s - self.local.trusted_s
+            if self._jumped_while_stopped and _is_plausible_downtime(downtime_s):
                 # The clock was wrong at startup and has now been corrected.
                 self._distrust_until = elapsed_s
         elif not self.has_unconfirmed_jump:
             self.local = ClockOffsets(offset_s, offset_s)
         elif abs(step_s) > 1:  # Follow small adjustments, but ignore jitter.
             self.local = self.local._replace(wall_s=offset_s)
-        # Trust the clock early if it is back at the trusted time, or if a peer confirms it.
-        clocks = (self.local, *self.peers.values())
-        is_confirmed = any(
-            abs(offset_s - clock.trusted_s) <= CLOCK_JUMP_THRESHOLD_S for clock in clocks
-        )
-        if is_confirmed or elapsed_s >= self._distrust_until:
+        if self._is_confirmed(offset_s) or elapsed_s >= self._distrust_until:
             self.local = ClockOffsets(offset_s, offset_s)
             self._jumped_while_stopped = False
+
+    def _is_confirmed(self, offset_s: float) -> bool:
+        """Whether a clock offset matches the trusted time of this server or a peer."""
+        clocks = (self.local, *self.peers.values())
+        return any(_clocks_agree(offset_s, clock.trusted_s) for clock in clocks)
 
     def snapshot(self, elapsed_s: float) -> SavedClockState:
         """Return the state to save so that the next run can detect a jump."""
@@ -204,6 +202,10 @@ class ClockJumpMonitor:
         self.local = offsets
         jump_s = abs(offsets.wall_s - offsets.trusted_s)
         self._distrust_until = elapsed_s + min(max(jump_s, MIN_DISTRUST_S), MAX_DISTRUST_S)
+
+
+def _clocks_agree(first_s: float, second_s: float) -> bool:
+    return abs(first_s - second_s) <= CLOCK_JUMP_THRESHOLD_S
 
 
 def _is_plausible_downtime(seconds: float) -> bool:

@@ -94,19 +94,27 @@ def valid_spans(
     Overdraft seats (extras beyond the purchased count) are capped at ``max_overdraft`` in total.
     """
     spans = [span for span in all_spans(lines) if span.line.is_valid_at(wall_s)]
-    if max_overdraft is None:
-        return spans
+    if max_overdraft is not None:
+        _cap_overdraft(spans, max_overdraft)
+    return spans
+
+
+def _cap_overdraft(spans: list[SeatSpan], limit: int) -> None:
+    """Trim the overdraft ranges (seats beyond the purchased count) in place to ``limit`` in total.
+
+    Licenses in the same overlap group are alternatives that share their seats. If the first has
+    been allowed 2 overdraft seats, the others also get 2 without using up more of the limit.
+    """
+    remaining = limit
     overdraft_by_group = Counter[str]()
     for index, (line, seats) in enumerate(spans):
         if line.is_overdraft:
-            # Overlapping licenses share their seats, so the ones ranked after the first reuse the
-            # group's overdraft without counting against the cap again.
-            shared = overdraft_by_group[line.overlap_group] if line.overlap_rank else 0
-            spans[index] = SeatSpan(line, seats[: shared + max_overdraft])
-            added = max(0, len(spans[index].seats) - shared)
+            already_allowed = overdraft_by_group[line.overlap_group] if line.overlap_rank else 0
+            allowed_seats = seats[: already_allowed + remaining]
+            spans[index] = SeatSpan(line, allowed_seats)
+            added = max(0, len(allowed_seats) - already_allowed)
             overdraft_by_group[line.overlap_group] += added
-            max_overdraft -= added
-    return spans
+            remaining -= added
 
 
 def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = None) -> int:

@@ -60,23 +60,23 @@ class AdaptiveTtl:
         rounded_s = TTL_STEP_S * math.ceil(required_s / TTL_STEP_S)
         should_extend = not self._is_fixed and ttl_s < min(required_s, MAX_ADAPTIVE_TTL_S)
         extended_s = min(rounded_s, MAX_ADAPTIVE_TTL_S) if should_extend else 0.0
+        active_s = extended_s or ttl_s
         if extended_s != self.extended_ttl_s:
             self.extended_ttl_s = extended_s
-            log.info(
-                "Adjusted the TTL to %g s for the current number of TLS clients.",
-                extended_s or ttl_s,
+            log.info("Adjusted the TTL to %g s for the current number of TLS clients.", active_s)
+        self.alerts = [self._too_short_alert(active_s, rounded_s)] if active_s < required_s else []
+
+    def _too_short_alert(self, active_s: float, recommended_s: float) -> Alert:
+        """Build the warning that the lease TTL is too short, with advice on how to fix it."""
+        subject = f"--ttl {active_s:g}" if self._is_fixed else f"A TTL of {active_s:g} s"
+        if recommended_s > MAX_ADAPTIVE_TTL_S:
+            advice = (
+                f"Use an ECDSA certificate or a faster machine, or set --ttl {recommended_s:g}."
             )
-        self.alerts = []
-        active_s = extended_s or ttl_s
-        if required_s > active_s:
-            subject = f"--ttl {ttl_s:g}" if self._is_fixed else f"A TTL of {active_s:g} s"
-            advice = f"Remove --ttl, or set it to {rounded_s:g}."
-            if rounded_s > MAX_ADAPTIVE_TTL_S:
-                advice = (
-                    f"Use an ECDSA certificate or a faster machine, or set --ttl {rounded_s:g}."
-                )
-            text = (
-                f"{subject} is too short for this many clients. After a restart or failover,"
-                f" leases may expire before all clients complete their TLS handshakes. {advice}"
-            )
-            self.alerts = [Alert(kind="ttl", text=text)]
+        else:
+            advice = f"Remove --ttl, or set it to {recommended_s:g}."
+        text = (
+            f"{subject} is too short for this many clients. After a restart or failover,"
+            f" leases may expire before all clients complete their TLS handshakes. {advice}"
+        )
+        return Alert(kind="ttl", text=text)

@@ -233,29 +233,34 @@ class AdminCommandHandler:
         plan, new_config, restart_alerts = await self.file_monitor.dry_run(flags, load)
         impact = await self._assess_reread(plan, new_config, probe_again=True)
         files = plan.after_restart
-        settings = plan.after_restart.settings
         restart_alerts += await self._check_restart(plan)
         restart_alerts += [
             alert for alert in self._node.store.view().alerts if alert.kind == "store"
         ]
-        with reword_errors(settings):
-            restart_alerts += await asyncio.to_thread(
-                check_listen_after_restart, files.server, settings.listen, self._port
-            )
-            addresses = await asyncio.to_thread(
-                resolve_listen_addresses, files.server, settings.listen
-            )
-        restart_alerts += address_family_alerts(files.single_ip_version_rules, addresses)
+        restart_alerts += await self._check_network(files)
         risk_alerts = self._denial_risks.detailed_alerts(
             await self._denial_risks.predict_denials(files), new_config.signers
         )
         alerts = [
             *risk_alerts,
-            *check_access_key_exposure(settings),
+            *check_access_key_exposure(files.settings),
             *files.alerts_at(wall_s),
             *restart_alerts,
         ]
         return build_config_report(files, impact, alerts, plan.pending_restart, wall_s)
+
+    async def _check_network(self, files: LoadedFiles) -> list[Alert]:
+        """Warn about the addresses that the server would listen on after a restart.
+
+        This includes access rules that cover only IPv4 or IPv6 when clients could use the other.
+        """
+        listen = files.settings.listen
+        with reword_errors(files.settings):
+            alerts = await asyncio.to_thread(
+                check_listen_after_restart, files.server, listen, self._port
+            )
+            addresses = await asyncio.to_thread(resolve_listen_addresses, files.server, listen)
+        return [*alerts, *address_family_alerts(files.single_ip_version_rules, addresses)]
 
     async def _check_restart(self, plan: RereadPlan) -> list[Alert]:
         """Warn if a restart would lock out clients or fail on an unwritable state directory."""

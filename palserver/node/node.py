@@ -262,18 +262,25 @@ class ServerNode:
         elif master := self.master:
             master.handle_request(call.request, future)
         else:
-            token = next(self._sequence)
-            max_wait_s = 0.0 if self._is_stopping else call.park_s
-            call = replace(call, token=token, park_s=max_wait_s)
-            hint = self._master_hint()
-            if rejection := self._long_polls.enqueue_or_reject(call, hint, clock.elapsed_s()):
-                future.set_result(rejection)
-            else:
-                self._long_poll_futures[token] = future
-                # Add 2 ms, because timers can fire slightly before the deadline.
-                timer = loop.call_later(max_wait_s + 0.002, self._on_store_change)
-                future.add_done_callback(lambda _: self._discard_long_poll(token, timer))
+            self._wait_for_master(call, future)
         return future
+
+    def _wait_for_master(self, call: ClientCall, future: ResponseFuture) -> None:
+        """Hold a request as a long poll until a master is elected or the client's timeout expires.
+
+        If the request can be redirected or cannot wait, ``future`` is resolved immediately.
+        """
+        token = next(self._sequence)
+        timeout_s = 0.0 if self._is_stopping else call.park_s
+        call = replace(call, token=token, park_s=timeout_s)
+        response = self._long_polls.enqueue_or_reject(call, self._master_hint(), clock.elapsed_s())
+        if response:
+            future.set_result(response)
+            return
+        self._long_poll_futures[token] = future
+        # Recheck the queue at the deadline. Add 2 ms, because timers can fire slightly early.
+        timer = future.get_loop().call_later(timeout_s + 0.002, self._on_store_change)
+        future.add_done_callback(lambda _: self._discard_long_poll(token, timer))
 
     def reject_if_unauthorized(self, call: ClientCall, headers: Headers) -> ApiResponse | None:
         """Return a 401 response if a required access key is missing or wrong. Logs checkouts."""

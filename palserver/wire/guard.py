@@ -151,15 +151,17 @@ class ResponseSigner:
         if path.startswith(BORROWS_PATH) and response.status in (200, 201):
             # The client stores this response as offline proof, so always include the license.
             subject = path.removeprefix(BORROWS_PATH).encode()
-            request_headers = {}
+            known_licenses = b""
         elif b"nonce" in request_headers:
+            # Bind the signature to this request, so that the response cannot be replayed.
             transcript = b"\n".join(
                 (request_headers[b"nonce"], method.encode(), path.encode(), request_body)
             )
             subject = b"request " + sha256(transcript).hexdigest().encode("ascii")
+            known_licenses = request_headers.get(b"known-license", b"")
         else:
             return response
-        if self._license_digest not in request_headers.get(b"known-license", b""):
+        if self._license_digest not in known_licenses:
             response = self._attach_license(response)
         return self._add_signature(subject, self._license_digest, response)
 

@@ -45,17 +45,22 @@ class ConfigChangeMonitor:
 
         Returns True once after startup if the license or options differ from the previous run's.
         """
-        node = self._node
         self._startup_server_names = self._startup_server_names or config.servers
         rules_changed = False
-        # Startup changes can be assessed only once the server is up and knows the checkouts.
-        if self._recorded_config is None and node.state() in {"master", "standby"}:
-            rules_changed = self._assess_startup_changes(config)
-        elif self._recorded_config is not None and self._recorded_config is not config:
+        if self._recorded_config is None:
+            # Startup changes can be assessed only once the server is up and knows the checkouts.
+            if self._node.state() in {"master", "standby"}:
+                rules_changed = self._assess_startup_changes(config)
+        elif self._recorded_config is not config:
             self._record(config)
-        config = self._with_bound_address(config)
+        self._publish_alerts(self._with_bound_address(config))
+        return rules_changed
+
+    def _publish_alerts(self, config: ConfigSummary) -> None:
+        """Publish warnings about harmful differences between ``config`` and earlier versions."""
+        node = self._node
         alerts = self._history.alerts(
-            self._startup_baseline, config, node.settings, self._node.license_time_s()
+            self._startup_baseline, config, node.settings, node.license_time_s()
         )
         if node.suspension_reason:
             # Do not suggest a forced reload: it would also lift the split-brain protection.
@@ -64,7 +69,6 @@ class ConfigChangeMonitor:
                 for alert in alerts
             ]
         node.alerts_by_source["change"] = alerts
-        return rules_changed
 
     def on_reread(self, previous: ConfigSummary, config: ConfigSummary, *, force: bool) -> None:
         """Remember the ``previous`` configuration after a reload, to warn about what changed.
@@ -102,10 +106,7 @@ class ConfigChangeMonitor:
         if previous is None:
             self._record(config)
             return False
-        # Include the checkouts from the last shutdown, which the change may already have revoked.
-        checkouts = (*previous.usage.held, *self._current_usage().held)
-        unique = {(entry.feature, entry.version): entry for entry in checkouts}
-        previous = previous._replace(usage=previous.usage._replace(held=list(unique.values())))
+        previous = previous._replace(usage=self._with_current_checkouts(previous.usage))
         impact = assess_change(
             previous.config,
             config,
@@ -119,6 +120,12 @@ class ConfigChangeMonitor:
             log.warning("`palserver reread` would have rejected this change: %s", problem)
         self._record(config, previous)
         return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
+
+    def _with_current_checkouts(self, at_shutdown: ClientUsage) -> ClientUsage:
+        """Add the current checkouts to those at shutdown, which may since have been revoked."""
+        checkouts = (*at_shutdown.held, *self._current_usage().held)
+        unique = {(entry.feature, entry.version): entry for entry in checkouts}
+        return at_shutdown._replace(held=list(unique.values()))
 
     def _record(self, config: ConfigSummary, previous: ConfigSnapshot | None = None) -> None:
         self._recorded_config = config

@@ -119,13 +119,8 @@ class ConfigFileMonitor:
             _reject_topology_change(node.files, files)
             self._listen_error = await asyncio.to_thread(self._check_listen_address, self.plan)
         except PalError as error:
-            self._publish_alerts(
-                [
-                    _unsafe_restart_alert(
-                        format_public_error(error, self.plan.after_restart.settings)
-                    )
-                ]
-            )
+            cause = format_public_error(error, self.plan.after_restart.settings)
+            self._publish_alerts([_unsafe_restart_alert(cause)])
             raise
         self._retry_at = NEVER
         self.disk_alerts = self._collect_alerts(self.plan)

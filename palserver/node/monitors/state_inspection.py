@@ -15,6 +15,7 @@ import os
 import re
 import shutil
 import sqlite3
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -28,6 +29,7 @@ from palserver.config.etcd_mode import MANAGED_ETCD_DIR, SEATS_FILE
 from palserver.config.files.loader import LoadedFiles
 from palserver.config.split_brain.server_history import (
     ServerHistory,
+    ServerIdentity,
     list_server_identities,
     list_server_ids,
     read_server_history,
@@ -59,21 +61,36 @@ def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> S
         return stored
     triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
     history = stored.with_current_servers(servers, wall_s)
-    # During a downgrade to 0.5.0, this server may have joined or left a three-server cluster
-    # without recording it. The type of its seat database shows whether it did.
-    joined_triad = was_standalone and triad_meta
-    left_triad = len(stored.lines) > 1 and not triad_meta and _read_standalone_cluster_id(state_dir)
-    if left_triad and [stored.lines[0].address] == [server.address for server in servers]:
-        history = history.with_waits_cleared()  # It has already served alone at this address.
-    elif joined_triad or not stored.lines:
+    if _left_triad_unrecorded(state_dir, stored, servers, triad_meta):
+        history = history.with_waits_cleared()
+    elif not stored.lines or (was_standalone and triad_meta):
+        # The list is missing, or it says "standalone" although the seat database is a cluster's.
         history = _add_inferred_servers(history, state_dir, triad_meta, wall_s)
         if _table_matches_license(triad_meta, files):
-            history = history.with_waits_cleared()
+            history = history.with_waits_cleared()  # This license has already been in service.
     if history is stored or not history.former:
         return history
     # Keep the cluster ID, to recognize previous servers that still serve the same seats.
     cluster = triad_meta.get("cluster") or _read_standalone_cluster_id(state_dir)
     return replace(history, cluster=str(cluster or stored.cluster))
+
+
+def _left_triad_unrecorded(
+    state_dir: Path,
+    stored: ServerHistory,
+    servers: Sequence[ServerIdentity],
+    triad_meta: dict[str, Any],
+) -> bool:
+    """Whether this server already runs standalone, although its history still lists a cluster.
+
+    This happens if it left the cluster while downgraded to release 0.5.0, which does not update
+    the history. The evidence is a standalone seat database and an unchanged address.
+    """
+    was_in_cluster = len(stored.lines) > 1
+    if not was_in_cluster or triad_meta or not _read_standalone_cluster_id(state_dir):
+        return False
+    stored_local_address = stored.lines[0].address
+    return [server.address for server in servers] == [stored_local_address]
 
 
 def read_triad_cluster_id(state_dir: Path) -> str:
@@ -92,17 +109,16 @@ def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHi
     """
     triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
     last_active = _read_last_active_servers(state_dir)
-    # A forced reload marks the config as active even while the server is waiting. A standalone
-    # server that was really in service would also have migrated the cluster's seat table.
-    migration_pending = len(stored.lines) == 1 and triad_meta
-    was_in_service = (
-        last_active == {server.address for server in stored.lines} and not migration_pending
-    )
-    just_replaced = last_active.intersection(stored.former)
     if _table_matches_license(triad_meta, files):
-        return set()
-    if just_replaced or was_in_service:
+        return set()  # The current servers have already taken over the seats.
+    if just_replaced := last_active.intersection(stored.former):
         return just_replaced
+    # Nothing to wait for if the saved servers were already active. However, a forced reload marks
+    # them active early, so a standalone server must also have migrated the cluster's database.
+    saved_addresses = {server.address for server in stored.lines}
+    migration_pending = len(stored.lines) == 1 and triad_meta
+    if last_active == saved_addresses and not migration_pending:
+        return set()
     # Without evidence, wait for all except those that may have their own license.
     return {*stored.former} - {*stored.only_as_triad}
 
