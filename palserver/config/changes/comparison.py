@@ -172,6 +172,14 @@ class ConfigSummary:
         total = sum(line.seats for line in self.valid_lines(feature, wall_s))
         return total - self.shared.get(feature, 0)
 
+    def is_signed(self, feature: str) -> bool:
+        """Return whether all of the feature's license lines are signed."""
+        return all(self.signers[feature])
+
+    def denies_all(self, features: Iterable[str]) -> bool:
+        """Return whether the options file denies all of these features to everyone."""
+        return set(features) <= set(self.closed)
+
     def covers_version(self, in_use: FeatureCheckouts, wall_s: float) -> bool:
         """Return whether the checked-out version is licensed at ``wall_s``."""
         required = version_key(in_use.version)
@@ -368,12 +376,7 @@ def _format_seats(config: ConfigSummary, feature: str) -> str:
     """Format a feature's seats for a change report: "5 seats (version 2.0, until 2031-03-01)"."""
     counts = Counter[str]()
     for line in config.pools.get(feature, ()):
-        # The formatter takes an exclusive end time, so add a second to get the first valid day.
-        start = f"from {format_expiry_date(line.from_s + 1)}, " if line.from_s > 0 else ""
-        expiry = format_expiry_date(line.until_s)
-        if expiry[0].isdigit():  # A date rather than "permanent".
-            expiry = f"until {expiry}"
-        counts[f"{line.version}, {start}{expiry}"] += line.seats
+        counts[f"{line.version}, {_format_validity(line)}"] += line.seats
     parts = [
         f"{count} seat{'s' * (count != 1)} (version {details})"
         for details, count in sorted(counts.items())
@@ -382,6 +385,15 @@ def _format_seats(config: ConfigSummary, feature: str) -> str:
     if overlap := config.shared.get(feature):
         return f"{counts.total() - overlap} at a time, out of {' and '.join(parts)}"
     return " and ".join(parts) or "no seats"
+
+
+def _format_validity(line: LicenseLineSummary) -> str:
+    """Format a validity period, such as "from 2030-03-01, until 2031-03-01" or "permanent"."""
+    # The formatter takes an exclusive end time, so add a second to get the first valid day.
+    start = f"from {format_expiry_date(line.from_s + 1)}, " if line.from_s > 0 else ""
+    expiry = format_expiry_date(line.until_s)
+    is_date = expiry[0].isdigit()
+    return f"{start}until {expiry}" if is_date else f"{start}{expiry}"
 
 
 def _find_lost_seats(
@@ -412,7 +424,7 @@ def _has_new_signing_key(old: ConfigSummary, new: ConfigSummary, feature: str) -
 
     False if any old line was unsigned, since no application that verifies signatures holds a seat.
     """
-    return all(old.signers[feature]) and not {*new.signers[feature]} <= {*old.signers[feature]}
+    return old.is_signed(feature) and not {*new.signers[feature]} <= {*old.signers[feature]}
 
 
 def _find_lockouts(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> Iterator[str]:
@@ -429,13 +441,11 @@ def _find_lockouts(old: ConfigSummary, new: ConfigSummary, wall_s: float) -> Ite
     elif valid_before and not valid_after:
         yield "All checkouts would be denied: the new files contain no usable license line."
 
-    # ``closed`` maps each feature that the options file denies to all users to the reason.
-    all_denied = valid_after and set(valid_after) <= set(new.closed)
-    if all_denied and not set(valid_before) <= set(old.closed):
-        yield f"All checkouts would be denied. {new.closed[valid_after[0]]}"
+    if valid_after and new.denies_all(valid_after) and not old.denies_all(valid_before):
+        denial_reason = new.closed[valid_after[0]]
+        yield f"All checkouts would be denied. {denial_reason}"
 
-    # An empty signer marks an unsigned line.
-    unsigned = [name for name in retained if all(old.signers[name]) and not all(new.signers[name])]
+    unsigned = [name for name in retained if old.is_signed(name) and not new.is_signed(name)]
     if unsigned:
         yield (
             f"{abbreviate_names(unsigned)} would no longer be signed, so checkouts would fail in"

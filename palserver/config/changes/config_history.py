@@ -126,9 +126,13 @@ class ConfigHistory:
             self._last_triad_servers = self.last.config.servers
             self._standalone_since_s = wall_s
         self.last = ConfigSnapshot(current, usage)
+        self._save(self.last)
+
+    def _save(self, last: ConfigSnapshot) -> None:
+        """Write the history to disk if it has changed. A failed write is retried next time."""
         data = {
             "version": FORMAT_VERSION,
-            "last": _serialize_snapshot(self.last),
+            "last": _serialize_snapshot(last),
             "unconfirmed": list(map(_serialize_snapshot, self.unconfirmed)),
             "triad": self._last_triad_servers,
             "alone_since_s": self._standalone_since_s,

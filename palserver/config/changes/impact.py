@@ -119,23 +119,30 @@ def format_blocked_reason(servers: Sequence[ServerStatus]) -> str:
     return text if is_triad else text + force_hint
 
 
+def _list_known_addresses(config: ConfigSummary, usage: ClientUsage) -> list[str]:
+    """Return the addresses that clients use, including those of a cluster this server just left."""
+    addresses = config.servers.split(",")
+    if len(addresses) == 1 and usage.recent_triad:
+        addresses += usage.recent_triad.split(",")
+    return addresses
+
+
 def _warn_about_new_addresses(
     before: ConfigSummary, after: ConfigSummary, usage: ClientUsage
 ) -> Iterator[str]:
     """Warn if a server that can become master has an address that clients do not know yet."""
-    old = before.servers.split(",")
-    new = after.servers.split(",")
-    known = old
-    if len(old) == 1 and usage.recent_triad:
-        known = [*old, *usage.recent_triad.split(",")]
+    known = _list_known_addresses(before, usage)
+    new = after.servers.split(",")  # In order: primary, secondary, tertiary.
     # When a single server grows to three, a new secondary is unavoidable, so it is not checked.
-    roles = ("primary",) if len(old) == 1 else ("primary", "secondary")
+    was_standalone = "," not in before.servers
+    roles = ("primary",) if was_standalone else ("primary", "secondary")
     candidates = zip(roles, new, strict=False)
     unknown = {role: name for role, name in candidates if not matches_any_server(name, known)}
     swap_hint = ""
-    # Swapping with the tertiary helps only if that leaves no unknown master candidate.
-    if len(unknown) == 1 and matches_any_server(new[-1], known):
+    can_swap_with_tertiary = len(unknown) == 1 and matches_any_server(new[-1], known)
+    if can_swap_with_tertiary:
         swap_hint = " Or make that machine the tertiary, which is never master."
+    # Keep these short, because clients truncate warnings to 500 characters.
     for role, name in unknown.items():
         if len(new) == 1:
             yield (

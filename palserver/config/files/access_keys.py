@@ -60,14 +60,7 @@ def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
         if re.fullmatch(r"""(?i)\w*ACCESS_KEY=.+|".+"|'.+'""", key):
             problem = "an access key must not be quoted or prefixed with a setting name"
             raise make_line_error(str(path), number, problem, _ADVICE)
-        if warning := next(
-            (
-                message
-                for pattern, message in _SUSPICIOUS_PATTERNS.items()
-                if re.search(pattern, key)
-            ),
-            "",
-        ):
+        if warning := _explain_suspicious_key(key):
             warnings.append(f"{path}, line {number}: {warning}")
         else:
             register_secret(key)
@@ -75,6 +68,14 @@ def read_access_keys(path: Path | None) -> tuple[frozenset[bytes], list[str]]:
     if not digests:
         raise ConfigError(f"{path} contains no access keys.", path=str(path), advice=_ADVICE)
     return frozenset(digests), warnings
+
+
+def _explain_suspicious_key(key: str) -> str:
+    """Return why this line is probably not intended as an access key, or "" if it looks fine."""
+    for pattern, message in _SUSPICIOUS_PATTERNS.items():
+        if re.search(pattern, key):
+            return message
+    return ""
 
 
 def check_access_key_exposure(settings: Settings) -> list[Alert]:

@@ -99,15 +99,26 @@ def read_license_sources(
     Blocks. Raises ConfigError.
     """
     paths = settings.licenses
-    read = partial(_read_and_validate, settings=settings, wall_s=wall_s)
     try:
-        return read(paths, override_paths=override_paths)
+        return _read_and_validate(paths, settings, wall_s, override_paths)
     except ConfigError:
         # Release 0.2.0 read only the last --license. For backward compatibility, invalid earlier
         # files must not prevent startup if the last one works on its own.
         if override_paths or len(paths) == 1 or not _is_last_license_sufficient(settings, wall_s):
             raise
-    # Start with the last path and all directories, then add files one by one, skipping bad ones.
+    return _read_skipping_invalid_files(settings, wall_s)
+
+
+def _read_skipping_invalid_files(
+    settings: Settings, wall_s: float
+) -> tuple[LicenseSources, ValidationResult]:
+    """Read as many license files as possible, and record why the others were skipped.
+
+    The last path and all license directories are required. The remaining files are added one at a
+    time, because a file that is valid alone can still conflict with the others.
+    """
+    paths = settings.licenses
+    read = partial(_read_and_validate, settings=settings, wall_s=wall_s)
     accepted = {path for path in paths if path == paths[-1] or _is_license_directory(path)}
     sources, validation = read([path for path in paths if path in accepted])
     skipped = {}

@@ -189,12 +189,13 @@ class LoadedFiles:
             ignored_files=ignored,
         )
         yield from (Alert(kind="key", text=text) for text in self.schedule.key_change_warnings)
-        if self.locked_out_features:
-            licensed = [
-                name for name, pool in self.lines.items() if has_valid_line({name: pool}, wall_s)
-            ]
-            if licensed and all(feature in self.locked_out_features for feature in licensed):
-                yield Alert(kind="options", text=_ALL_DENIED_WARNING)
+        if self.locked_out_features and self._denies_all_features(wall_s):
+            yield Alert(kind="options", text=_ALL_DENIED_WARNING)
+
+    def _denies_all_features(self, wall_s: float) -> bool:
+        """Return whether there are licensed features, but the options file denies all of them."""
+        valid = [name for name, pool in self.lines.items() if has_valid_line({name: pool}, wall_s)]
+        return bool(valid) and all(feature in self.locked_out_features for feature in valid)
 
     def has_same_license_lines(self, other: LoadedFiles) -> bool:
         """Return whether switching to ``other`` would leave the license unchanged.

@@ -44,9 +44,8 @@ class LicenseLock:
     def acquire(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Lock the license's features against other local servers, replacing any current locks.
 
-        A license that lists this machine on N SERVER lines allows N servers here, so there are N
-        slots, each with a set of locks. Any free slot will do: hosts and ports are unsigned, and a
-        new license may reorder its lines.
+        This works like a semaphore: a license that lists this machine N times has N slots, and each
+        server takes any free one. Slots are not tied to lines, which can be edited or reordered.
 
         Raises ConfigError, and keeps the current locks, if another server holds a required one.
         """
@@ -55,14 +54,12 @@ class LicenseLock:
         slots = [_lock_names(license_file, server, slot) for slot in range(len(local_lines))]
         # When reloading, try the slot that is already held first.
         slots.sort(key=lambda slot_locks: slot_locks.keys().isdisjoint(self._held))
-        # With several slots, also lock the SERVER line, so that no two servers use the same one.
-        endpoint = get_endpoint(server)
-        same_endpoint = [line for line in local_lines if get_endpoint(line) == endpoint]
-        line_locks = _lock_names(license_file, server, (endpoint, same_endpoint.index(server)))
+        line_locks = _server_line_lock_names(license_file, server, local_lines)
         for slot_locks in slots[:-1]:
             with suppress(ConfigError):
                 return self._replace_locks(slot_locks | line_locks)
-        return self._replace_locks(slots[-1] | (line_locks if len(local_lines) > 1 else {}))
+        # If the last slot is taken too, let the error propagate.
+        return self._replace_locks(slots[-1] | line_locks)
 
     def _replace_locks(self, required: dict[str, str]) -> None:
         """Acquire all of the ``required`` locks or none, then release those no longer needed.
@@ -125,6 +122,19 @@ def _lock_names(license_file: LicenseFile, server: ServerLine, slot: object) -> 
             parts = _machine_identity(server), slot, key, line.vendor, line.name
             names[f"palserver-{sha256(ascii(parts).encode()).hexdigest()[:32]}"] = line.name
     return names
+
+
+def _server_line_lock_names(
+    license_file: LicenseFile, server: ServerLine, local_lines: list[ServerLine]
+) -> dict[str, str]:
+    """Return the locks that keep two servers on this machine from using the same SERVER line.
+
+    They are needed only if the license lists this machine more than once.
+    """
+    endpoint = get_endpoint(server)
+    same_endpoint = [line for line in local_lines if get_endpoint(line) == endpoint]
+    line_id = endpoint, same_endpoint.index(server)
+    return _lock_names(license_file, server, line_id) if len(local_lines) > 1 else {}
 
 
 def _machine_identity(server: ServerLine) -> object:

@@ -199,9 +199,8 @@ def read_server_history(
 ) -> ServerHistory:
     """Load the current and previous servers, which are tracked to prevent split-brain. Blocks.
 
-    A missing or corrupt file gives an empty history. A second file lists the previous servers that
-    must stop before this one serves. If that file is missing or stale, ``infer_awaited`` selects
-    them (by default, all).
+    A missing or corrupt file gives an empty history. If the list of servers to wait for was not
+    saved, ``infer_awaited`` supplies it (by default, all previous servers).
     """
     try:
         stored = read_json(state_dir / SERVER_HISTORY_FILE)
@@ -219,12 +218,22 @@ def read_server_history(
         return ServerHistory()
     if not history.former:
         return history
+    return _restore_wait_list(state_dir, history) or history.with_awaited(infer_awaited(history))
+
+
+def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory | None:
+    """Add to ``history`` the saved list of old servers that must stop before this one serves.
+
+    Returns None if the file is unreadable or stale. It becomes stale after a downgrade, because
+    release 0.6.0 updates the history but not this file.
+    """
     with suppress(*_READ_ERRORS):
-        waits = read_json(state_dir / WAITS_FILE)
-        if waits["former"] == history.former:
-            dismissed = frozenset(waits["dismissed"])
-            return replace(history, dismissed=dismissed).with_awaited(waits["awaited"])
-    return history.with_awaited(infer_awaited(history))
+        saved = read_json(state_dir / WAITS_FILE)
+        is_up_to_date = saved["former"] == history.former
+        if is_up_to_date:
+            dismissed_warnings = frozenset(saved["dismissed"])
+            return replace(history, dismissed=dismissed_warnings).with_awaited(saved["awaited"])
+    return None
 
 
 def write_server_history(state_dir: Path, history: ServerHistory) -> None:

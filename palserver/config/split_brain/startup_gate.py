@@ -68,6 +68,11 @@ class ServerStatus:
         """Whether this server itself grants seats."""
         return self.master == self.node
 
+    @property
+    def is_standalone(self) -> bool:
+        """Whether this server has a single-server license."""
+        return len(self.triad) == 1
+
 
 class PreviousServerGroups(NamedTuple):
     """The previous servers that responded, grouped by their effect on this server.
@@ -152,17 +157,16 @@ def _count_shared_servers(local: ServerStatus, other: ServerStatus) -> int:
 def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerStatus) -> bool:
     """Return whether ``other`` would grant the same seats as the local server.
 
-    This rules out an unrelated server that reuses a previous server's address. ``other`` must be
-    licensed for one of the local features, and must either share the cluster ID or be in a triad
-    that lists this server. The cluster ID is inconclusive for servers that may be licensed
-    separately (``only_as_triad``).
+    An unrelated server may have taken over an old server's address, and must not block this one.
     """
-    if other.features is not None and {*other.features}.isdisjoint(local.features or ()):
+    if other.features is not None and set(other.features).isdisjoint(local.features or ()):
         return False
+    if is_in_triad_with_local_server(history, other):
+        return True
+    # A server that split off with its own license may have kept the cluster ID.
+    may_be_licensed_separately = other.address in history.only_as_triad
     is_same_cluster = bool(other.cluster) and other.cluster in {local.cluster, history.cluster}
-    is_cluster_id_conclusive = other.address not in history.only_as_triad
-    lists_local_server = is_in_triad_with_local_server(history, other)
-    return lists_local_server or (is_same_cluster and is_cluster_id_conclusive)
+    return is_same_cluster and not may_be_licensed_separately
 
 
 def _has_active_master(
@@ -185,12 +189,12 @@ def _may_elect_master(
 
     ``running`` lists all reachable servers from an earlier license for the same seats.
     """
-    is_standalone = len(other.triad) == 1
-    if is_standalone:
+    if other.is_standalone:
         # Two standalone servers that start together would each see the other as inactive, so break
-        # the tie alphabetically. A triad always has priority over a standalone server.
-        other_has_priority = len(local.triad) == 1 and other.triad[0] < local.triad[0]
-        return local.node in other.defers_to and other_has_priority
+        # the tie alphabetically. A cluster always has priority over a standalone server.
+        other_has_priority = local.is_standalone and other.triad[0] < local.triad[0]
+        is_waiting_for_us = local.node in other.defers_to
+        return is_waiting_for_us and other_has_priority
     # Two running members can regain quorum, which they may lose briefly when the third stops.
     return other.quorum or any(
         server.node != other.node and matches_any_server(server.node, other.triad)
@@ -255,9 +259,8 @@ class StartupGate:
         At boot, the network may come up late and hide them at first, so they can still block this
         server during a grace period. After that, the list is empty.
         """
-        is_standalone = len(local.triad) == 1
         is_in_grace_period = now < self._started_at + NETWORK_STARTUP_GRACE_S
-        if not (is_standalone and is_in_grace_period):
+        if not (local.is_standalone and is_in_grace_period):
             return []
         return [
             server
