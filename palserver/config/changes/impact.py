@@ -152,8 +152,8 @@ def _warn_about_new_addresses(
         else:
             yield (
                 f"{name} is a new address for the {role}. If it becomes master, clients using"
-                f" {before.servers} will lose their seats. Run"
-                f" `palclient redirect --to {after.servers}` on them first.{swap_hint}"
+                f" {before.servers} will lose their seats. Redirect them first:"
+                f" `palclient redirect --to {after.servers}`.{swap_hint}"
             )
 
 
