@@ -42,25 +42,31 @@ _INHERITED_KEY = "palclient_inherited"
 
 def _require_packages() -> None:
     """Fail the test if a stub or a project module shadows a package that the fixtures need."""
-    for package, module, advice in (
+    for package, submodule, advice in (
         ("fakeserver", "fake_node", "Rename it, or move it into a package."),
         ("palclient", "formats", "Run this test without the stub."),
     ):
-        try:
-            spec = find_spec(package)
-        except ValueError:  # a mock in sys.modules has no spec
-            origin = f"sys.modules[{package!r}]"
-        else:
-            if spec is None or not spec.origin:
-                continue
-            # The real package is recognized by one of its submodules.
-            if spec.submodule_search_locations and find_spec(f"{package}.{module}"):
-                continue
-            origin = spec.origin
-        pytest.fail(
-            f"{origin} shadows the {package} package that palclient's fixtures need. {advice}",
-            pytrace=False,
-        )
+        if origin := _find_shadowing_module(package, submodule):
+            pytest.fail(
+                f"{origin} shadows the {package} package that palclient's fixtures need. {advice}",
+                pytrace=False,
+            )
+
+
+def _find_shadowing_module(package: str, submodule: str) -> str | None:
+    """Return the location of a module that would be imported instead of ``package``, if any.
+
+    The real package is recognized by the presence of ``submodule``.
+    """
+    try:
+        spec = find_spec(package)
+    except ValueError:  # A mock in sys.modules has no spec.
+        return f"sys.modules[{package!r}]"
+    if spec is None or not spec.origin:
+        return None
+    if spec.submodule_search_locations and find_spec(f"{package}.{submodule}"):
+        return None
+    return spec.origin
 
 
 def settings_of(node: pytest.Item) -> dict[str, Any]:
@@ -180,11 +186,13 @@ def local_license(
     _require_packages()
     from fakeserver.local_licenses import LocalLicenses
 
-    is_signed = "triad" in request.fixturenames and settings_of(request.node).get("signed")
-    signed_triad = request.getfixturevalue("triad") if is_signed else None
-    launcher = getattr(signed_triad, "_launcher", None)
-    publisher = None if launcher is None else launcher.credentials.publisher
-    return LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr, publisher)
+    signing_key = None
+    if "triad" in request.fixturenames and settings_of(request.node).get("signed"):
+        # The project may have overridden the fixture with an object of its own.
+        launcher = getattr(request.getfixturevalue("triad"), "_launcher", None)
+        if launcher is not None:
+            signing_key = launcher.credentials.publisher
+    return LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr, signing_key)
 
 
 def _read_heartbeat_s(config: pytest.Config) -> float | None:
@@ -281,14 +289,11 @@ def pytest_runtest_makereport(
     """
     outcome = yield
     report = outcome.get_result()
-    triad: Any = getattr(item, "funcargs", {}).get("triad")
-    # The project may have an unrelated fixture with the same name.
-    is_our_fixture = type(triad).__module__ == "fakeserver.triad"
-    if report.failed and call.when == "call" and is_our_fixture:
-        from fakeserver.fixtures.failure_report import format_journal
-
-        report.sections.append(("Journal of the triad", format_journal(triad)))
-    if report.failed and (failure_hooks := vars(item).get("fakeserver_failure_hooks")):
+    if report.failed and call.when == "call":
+        _add_journal_section(report, item)
+    # The ``triad`` fixture stores these on each test that uses it.
+    failure_hooks = vars(item).get("fakeserver_failure_hooks")
+    if report.failed and failure_hooks:
         leak_detector, explain_stall = failure_hooks
         leak_detector.on_test_failed()
         if advice := explain_stall():
@@ -296,6 +301,16 @@ def pytest_runtest_makereport(
     if call.when == "teardown":
         vars(item).pop("fakeserver_failure_hooks", None)
         _restore_environment(item)
+
+
+def _add_journal_section(report: Any, item: pytest.Item) -> None:
+    """Add the cluster's event log to a test report, if the test used our ``triad`` fixture."""
+    triad: Any = getattr(item, "funcargs", {}).get("triad")
+    # The project may have an unrelated fixture with the same name.
+    if type(triad).__module__ == "fakeserver.triad":
+        from fakeserver.fixtures.failure_report import format_journal
+
+        report.sections.append(("Journal of the triad", format_journal(triad)))
 
 
 def _add_stall_section(report: Any, advice: str) -> None:

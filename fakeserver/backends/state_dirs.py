@@ -21,18 +21,15 @@ def find_state_dir(
     ``default`` is ``ROOT/CLUSTER_HASH/ROLE``, which changes when a server is replaced. So also
     accept the most recent directory in which this node had at least two of the same three servers.
     """
-    # Every directory that a node has used contains its election state, the ballot file.
+    # A node stores its election state in BALLOT_FILE, so that file marks a used directory.
     if (default / BALLOT_FILE).exists():
         return default
-    ballots = sorted(
-        default.parents[1].glob(f"*/*/{BALLOT_FILE}"), key=lambda path: -path.stat().st_mtime
-    )
-    for state_dir in (ballot.parent for ballot in ballots):
+    root = default.parents[1]
+    newest_first = sorted(root.glob(f"*/*/{BALLOT_FILE}"), key=lambda path: -path.stat().st_mtime)
+    for state_dir in (path.parent for path in newest_first):
         with suppress(OSError, ValueError, TypeError):
             if (state_dir / SERVERS_FILE).exists():
-                stored_node, *stored_servers = (state_dir / SERVERS_FILE).read_text("utf-8").split()
-                common_servers = set(stored_servers) & set(servers)
-                if stored_node == node and len(common_servers) >= 2:
+                if _matches_recorded_servers(state_dir, node, servers):
                     return state_dir
             elif (
                 license_file
@@ -49,6 +46,12 @@ def record_servers(state_dir: Path, node: str, servers: Collection[str]) -> None
     with suppress(OSError):
         state_dir.mkdir(parents=True, exist_ok=True)
         (state_dir / SERVERS_FILE).write_text("\n".join([node, *servers, ""]), "utf-8")
+
+
+def _matches_recorded_servers(state_dir: Path, node: str, servers: Collection[str]) -> bool:
+    stored_node, *stored_servers = (state_dir / SERVERS_FILE).read_text("utf-8").split()
+    common_servers = set(stored_servers) & set(servers)
+    return stored_node == node and len(common_servers) >= 2
 
 
 def _read_last_license_path(state_dir: Path) -> object:

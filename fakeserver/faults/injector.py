@@ -179,8 +179,8 @@ class FaultInjector:
         """
         previous = self._active
         behavior = fault.behavior()
-        *others, _ = catalog.with_fault(previous, fault)
-        active = {other: previous[other] for other in others}
+        key = catalog.fault_key(fault)
+        active = {other: previous[other] for other in previous if catalog.fault_key(other) != key}
         active[fault] = behavior
         try:
             await self._apply(active)
@@ -202,7 +202,7 @@ class FaultInjector:
         cleared = [previous[fault] for fault in previous if fault not in remaining]
         for behavior in cleared:
             if behavior.filled:  # It took all of a feature's free seats.
-                feature = behavior.filled[0]
+                feature, _ = behavior.filled
                 await self._holders.release_filled(feature)
             if behavior.second_seat:  # It counted checkouts twice.
                 await self._holders.release_duplicates()

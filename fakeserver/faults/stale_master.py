@@ -35,23 +35,24 @@ def respond_as_stale_master(request: Request, status: Mapping[str, object]) -> A
     """
     term = status["term"]
     assert isinstance(term, int)
-    stale = extract_node_info(status) | {"term": max(term - 1, 0)}
+    body = extract_node_info(status) | {"term": max(term - 1, 0)}
+    http_status = 200
     match request:
         case Status():
-            claim = {"state": "master", "quorum": True, "master": status["role"]}
-            return Answer(token=0, status=200, body={**status, **stale, **claim})
+            body = {**status, **body, "state": "master", "quorum": True, "master": status["role"]}
         case Checkout():
-            return Answer(token=0, status=201, body=stale | _build_grant(request, status))
+            http_status = 201
+            body |= _build_grant(request, status)
         case Renew():
-            renewed = {checkout_id: {"ttl_s": TTL_S} for checkout_id in request.ids}
-            return Answer(token=0, status=200, body=stale | {"results": renewed, "waited_s": 0.0})
+            body["results"] = {checkout_id: {"ttl_s": TTL_S} for checkout_id in request.ids}
+            body["waited_s"] = 0.0
         case Return(single=True):
-            return Answer(token=0, status=200, body=stale | {"returned": True})
+            body["returned"] = True
         case Return():
-            returned = dict.fromkeys(request.ids, True)
-            return Answer(token=0, status=200, body=stale | {"results": returned})
-        case _:
-            return Answer(token=0, status=200, body=stale | {"features": []})
+            body["results"] = dict.fromkeys(request.ids, True)
+        case _:  # A usage query.
+            body["features"] = []
+    return Answer(token=0, status=http_status, body=body)
 
 
 def _build_grant(request: Checkout, status: Mapping[str, object]) -> dict[str, object]:
