@@ -123,7 +123,7 @@ def test_a_certificate_that_the_others_refuse_is_told_at_the_start(
 def test_the_key_of_another_certificate_is_told(tmp_path: Path) -> None:
     """With the files, and what they must be."""
     other = AUTHORITY.issue_cert("127.0.0.1")
-    with pytest.raises(FakeTriadError, match=r"server.key .*match the certificate"):
+    with pytest.raises(FakeTriadError, match=r"server.key, .*match the certificate"):
         settings_of(tmp_path, AUTHORITY.issue_cert("127.0.0.1"), other)
 
 
