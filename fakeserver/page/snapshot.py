@@ -114,15 +114,15 @@ def read_holders_page(triad: FakeTriad, feature: str, after: str) -> dict[str, A
     range_start = POSITIONS_PER_FEATURE * list(triad.features).index(feature)
     range_end = range_start + POSITIONS_PER_FEATURE
     position, _, offset_text = (after or f"{range_start}.0").partition(".")
-    usage = triad.usage_page(int(position))
-    pool = _find_pool(usage, feature)
-    entries = [*pool["holders"], *pool["lingering"]]
+    report_page = triad.usage_page(int(position))
+    pool = _find_pool(report_page, feature)
+    entries = [*pool["holders"], *pool["lingering"]]  # Lingering: checked in but still reserved.
     offset = int(offset_text)
     next_cursor = None
-    if offset + HOLDERS_PER_PAGE < len(entries):
+    if offset + HOLDERS_PER_PAGE < len(entries):  # There is more on this report page.
         next_cursor = f"{position}.{offset + HOLDERS_PER_PAGE}"
-    elif usage.get("next", range_end) < range_end:
-        next_cursor = f"{usage['next']}.0"
+    elif report_page.get("next", range_end) < range_end:  # The feature continues on the next one.
+        next_cursor = f"{report_page['next']}.0"
     queue = _find_pool(triad.usage_page(range_end - 1), feature)["queue"] if pool["queued"] else []
     return {
         "feature": feature,

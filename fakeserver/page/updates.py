@@ -77,9 +77,10 @@ class DashboardBroadcaster:
         self._is_closed = False
         self._log_start_s = 0.0  # Advances when the cluster is reset.
         self._log_follower: LogFollower | None = None
-        # The recent log entries and latest state, replayed to new subscribers. Seat activity has
-        # its own buffer so that it cannot crowd out other entries.
-        self._history = {is_seat: deque[Entry](maxlen=MAX_ENTRIES) for is_seat in (True, False)}
+        # The recent log entries and latest state, replayed to new subscribers. Checkouts have
+        # their own buffer so that they cannot crowd out other entries.
+        self._checkout_history = deque[Entry](maxlen=MAX_ENTRIES)
+        self._other_history = deque[Entry](maxlen=MAX_ENTRIES)
         self._state: dict[str, Any] = {}
         # Rate limits for polling, in monotonic time.
         self._status_polled_at = 0.0
@@ -134,19 +135,19 @@ class DashboardBroadcaster:
         existing_streams = [stream for stream in streams if not stream.is_new]
         if entries:
             # Send these before polling, since the nodes may be slow or about to exit.
-            self._send(existing_streams, entries[-MAX_ENTRIES:], {})
+            self._send(existing_streams, entries[-MAX_ENTRIES:], state={})
         for entry in entries:
-            self._history[_is_seat_entry(entry)].append(entry)
+            history = self._checkout_history if _is_seat_entry(entry) else self._other_history
+            history.append(entry)
         changed = self._poll_state(has_new_entries=bool(entries))
         # Resetting the cluster clears the log, possibly after its last entry was already sent.
         previous_start_s = self._log_start_s
         self._log_start_s = self._log_follower.since_s()
         if changed or previous_start_s != self._log_start_s:
-            self._send(existing_streams, [], changed)
+            self._send(existing_streams, entries=[], state=changed)
         new_streams = [stream for stream in streams if stream.is_new]
         if new_streams:
-            history = [entry for entries in self._history.values() for entry in entries]
-            self._send(new_streams, history, self._state)
+            self._send(new_streams, [*self._checkout_history, *self._other_history], self._state)
             self.was_opened.set()
 
     def _send(

@@ -169,22 +169,24 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
     from palserver.config.changes.impact import ClientUsage, assess_change
     from palserver.node.monitors.previous_servers import probe_before_startup
 
-    wall_s = clock.wall_s()
+    now_s = clock.wall_s()
     history = ConfigHistory(settings.state_dir)
-    last_run = history.last._replace(until_s=wall_s) if history.last else None
+    last_run = history.last._replace(until_s=now_s) if history.last else None
     old_config = last_run.config if last_run else None
     new_config = ConfigSummary.from_files(files)
     # Servers named in earlier licenses may still be running and granting the same seats.
     previous_servers = probe_before_startup(settings.state_dir, files, is_running=False)
-    usage = ClientUsage(recent_triad=history.recent_triad(wall_s))
-    impact = assess_change(old_config, new_config, usage, previous_servers, wall_s)
-    # Only check existing cluster members for split-brain. A new member is validated while the
-    # standalone server that it replaces is still running, which must not count as a failure.
-    is_existing_member = files.license.is_triad and usage.recent_triad
-    if is_existing_member and not impact.blocked_reason:
+    previous_cluster = history.recent_triad(now_s)  # Empty unless recently in a cluster.
+    usage = ClientUsage(recent_triad=previous_cluster)
+    impact = assess_change(old_config, new_config, usage, previous_servers, now_s)
+    # Skip the split-brain check for a new cluster member, because the standalone server that it
+    # replaces is expected to still be running.
+    is_rejoining_cluster = files.license.is_triad and previous_cluster
+    if is_rejoining_cluster and not impact.blocked_reason:
         impact = impact._replace(blocked_reason=_detect_split_brain(files, settings.state_dir))
-    # Startup never rejects harmful changes, so they are reported as alerts instead of problems.
-    return impact._replace(problems=[]), history.alerts(last_run, new_config, settings, wall_s)
+    # Unlike a reload, startup only warns about harmful changes.
+    alerts = history.alerts(last_run, new_config, settings, now_s)
+    return impact._replace(problems=[]), alerts
 
 
 def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:

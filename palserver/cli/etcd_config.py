@@ -77,7 +77,7 @@ def execute(arguments: argparse.Namespace) -> None:
     cert_dir = find_certificate_dir(license_file)
     members = build_members([server.host for server in license_file.servers], arguments.port)
     role_name = arguments.node
-    if not role_name:
+    if not role_name:  # Find this machine among the license's servers by its hardware ID.
         role, _ = find_local_server_line(license_file, get_local_hostids(license_file), None)
         role_name = role.value
     local = members[ROLES.index(role_name)]

@@ -144,24 +144,31 @@ def _prepare_account(
 
     Raises PalError if missing permissions would still prevent the service from starting.
     """
-    required = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
-    if not files.license.is_triad:  # A standalone server does not need etcd.
-        required = [path for path in required if path != files.settings.etcd_program]
+    required = _list_required_paths(files)
     key_files = [files.key_path] if files.key_path else []
-    license_dirs = {Path(path).parent for path in files.license_paths}
     if ensure_account(user):
         print(f"Created the account {user}.")
-    # Files elsewhere, such as a machine-wide certificate, may be shared with other services.
+    # Only take over files next to the license. Others may be shared with other services.
+    license_dirs = {Path(path).parent for path in files.license_paths}
     dedicated = [path for path in (*required, *key_files) if path.parent in license_dirs]
     for path in chown_private_files(user, dedicated):
         print(f"{path} now belongs to {user}.")
     if systemd.has_privilege_overrides(name):
-        return  # The account's permissions do not tell us what the service can access.
+        return  # A systemd drop-in may grant extra access, so the check would be unreliable.
     # The signing key is optional, unless etcd authentication needs it, or the installed service
     # already signs responses with it and clients may rely on that.
     if files.etcd_keys or (installed and not find_unreadable(installed.user, key_files)):
         required += key_files
     _check_permissions(user, [Path(sys.executable), *required], files.settings.state_dir)
+
+
+def _list_required_paths(files: LoadedFiles) -> list[Path]:
+    """Return the files that the server must be able to read in order to start."""
+    paths = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
+    if files.license.is_triad:
+        return paths
+    # A standalone server does not need etcd.
+    return [path for path in paths if path != files.settings.etcd_program]
 
 
 def _check_permissions(user: str, required: list[Path], state_dir: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -97,15 +97,23 @@ def build_settings(
         if old and arguments.config:  # Reinstalling keeps the directory, and thus the checkouts.
             default_dir = old.state_dir
         pinned["state_dir"] = default_dir or run.load_settings(arguments).state_dir
-    uses_external_etcd = explicit.get("etcd")
-    is_etcd_path_in_file = "etcd_program" in explicit and not arguments.etcd_program
-    if not uses_external_etcd and not is_etcd_path_in_file:
-        with suppress(ConfigError):  # etcd may only be installed on the target machine.
-            etcd_path = find_etcd(arguments.etcd_program)
-            is_requested = arguments.etcd_program or explicit.get("with_etcd")
-            if is_requested or _needs_explicit_etcd_path(etcd_path, explicit.get("license", ())):
-                pinned["etcd_program"] = etcd_path
+    if etcd_path := _choose_etcd_path(arguments.etcd_program, explicit):
+        pinned["etcd_program"] = etcd_path
     return run.load_settings(argparse.Namespace(**vars(arguments) | pinned))
+
+
+def _choose_etcd_path(flag_value: Path | None, configured: Mapping[str, Any]) -> Path | None:
+    """Return the ``--etcd-program`` path for the service's command line, or None to omit it."""
+    if configured.get("etcd"):
+        return None  # An external etcd cluster needs no local executable.
+    if "etcd_program" in configured and not flag_value:
+        return None  # The settings file already has the path.
+    with suppress(ConfigError):  # etcd may only be installed on the target machine.
+        etcd_path = find_etcd(flag_value)
+        is_requested = flag_value or configured.get("with_etcd")
+        if is_requested or _needs_explicit_etcd_path(etcd_path, configured.get("license", ())):
+            return etcd_path
+    return None
 
 
 def _needs_explicit_etcd_path(etcd_path: Path, licenses: Sequence[Path]) -> bool:

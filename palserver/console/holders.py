@@ -17,7 +17,7 @@ from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, is_queue_recor
 from palserver.licensing.tracking.removal import REMOVED_POOL
 from palserver.licensing.tracking.sharing import get_feature, is_group_member
 from palserver.model.requests import ADDRESS_KEY
-from palserver.model.seats import SeatRecord, require_grant
+from palserver.model.seats import SeatGrant, SeatRecord, require_grant
 from palserver.node.node import ServerNode
 
 BATCH_SIZE = 250
@@ -168,21 +168,35 @@ def _build_row(seat: SeatRecord) -> CheckoutRow:
     address = holder.get(ADDRESS_KEY, "")
     seats = grant.count
     if is_queue_record(seat):
-        state = "queued"
         queued_request = holder  # A queue record stores the whole request in place of the holder.
         address = queued_request.get("address", "")
         seats = queued_request["count"]
         holder = queued_request["holder"]
-    elif grant.borrowed_until:
-        state = "borrowed"
-    elif is_group_member(seat):
-        state = "shared"
-    else:
-        state = "lingering" if is_lingering(grant) else "held"
     user = holder.get("user", "")
     host = holder.get("host", "")
     app = holder.get("app", "")
-    search_text = f"{user}@{host} {app}".casefold()
-    period = (grant.granted_at, grant.borrowed_until)
-    version = "" if grant.version == "0" else grant.version  # "0" means that none was requested.
-    return CheckoutRow(state, user, host, app, address, version, seats, *period, search_text)
+    return CheckoutRow(
+        state=_get_checkout_state(seat, grant),
+        user=user,
+        host=host,
+        app=app,
+        address=address,
+        version="" if grant.version == "0" else grant.version,  # "0" means none was requested.
+        seats=seats,
+        since_s=grant.granted_at,
+        until_s=grant.borrowed_until,
+        search_text=f"{user}@{host} {app}".casefold(),
+    )
+
+
+def _get_checkout_state(seat: SeatRecord, grant: SeatGrant) -> str:
+    """Return the label that the console shows in a license checkout's State column."""
+    if is_queue_record(seat):
+        return "queued"
+    if grant.borrowed_until:
+        return "borrowed"  # Checked out for offline use.
+    if is_group_member(seat):
+        return "shared"  # Uses the same seat as another checkout.
+    if is_lingering(grant):
+        return "lingering"  # Checked in, but still reserved for its last user.
+    return "held"

@@ -246,20 +246,27 @@ def _build_license_rows(node: ServerNode, *, is_admin: bool) -> list[dict[str, A
     warning_period_s = node.settings.warning_period_s
     rows = []
     for feature, lines in node.files.lines.items():
-        if is_admin or has_overlapping_orders(lines):
-            for line in lines:
-                row = _build_license_row(feature, line, now_s, warning_period_s)
-                if line.overlap_group:
-                    row["shared_seats"] = largest_order_size(all_spans(lines), line.overlap_group)
-                if not is_admin:
-                    row["source"] = ""  # Hide the license file's name.
-                rows.append(row)
-        else:
-            valid_lines = [line for line in lines if line.is_valid_at(now_s)]
-            last_to_expire = max(valid_lines or lines, key=lambda line: line.until_s)
-            row = _build_license_row(feature, last_to_expire, now_s, warning_period_s)
-            rows.append(row | summarize_pool(lines, now_s) | {"source": "", "starts": ""})
+        if not is_admin and not has_overlapping_orders(lines):
+            rows.append(_build_total_row(feature, lines, now_s, warning_period_s))
+            continue
+        for line in lines:
+            row = _build_license_row(feature, line, now_s, warning_period_s)
+            if line.overlap_group:  # Overlapping orders share the seats of the largest one.
+                row["shared_seats"] = largest_order_size(all_spans(lines), line.overlap_group)
+            if not is_admin:
+                row["source"] = ""  # Hide the license file's name.
+            rows.append(row)
     return sorted(rows, key=lambda row: row["remaining_s"])
+
+
+def _build_total_row(
+    feature: str, lines: Sequence[PoolLine], now_s: float, warning_period_s: float
+) -> dict[str, Any]:
+    """Combine a feature's licenses into one table row, with the total seats and latest expiry."""
+    valid_lines = [line for line in lines if line.is_valid_at(now_s)]
+    last_to_expire = max(valid_lines or lines, key=lambda line: line.until_s)
+    row = _build_license_row(feature, last_to_expire, now_s, warning_period_s)
+    return row | summarize_pool(lines, now_s) | {"source": "", "starts": ""}
 
 
 def _build_license_row(

@@ -68,13 +68,34 @@ class EventQuery:
 
 def build_audit_event(usage: UsageEvent, at_us: int) -> AuditEvent:
     """Convert a checkout, check-in, denial or queue event to an audit log row."""
+    return AuditEvent(
+        at_us=at_us,
+        kind=_get_event_kind(usage),
+        feature=usage.feature,
+        user=str(usage.holder.get("user", "")),
+        host=str(usage.holder.get("host", "")),
+        address=usage.address,
+        seats=usage.checkout.count,
+        detail=_describe_event(usage),
+    )
+
+
+def _get_event_kind(usage: UsageEvent) -> str:
+    """Return the event type that the audit log stores and filters by."""
+    checkout = usage.checkout
+    if usage.kind == "OUT" and isinstance(checkout, SeatGrant) and checkout.borrowed_until:
+        return "loan"  # A checkout for offline use.
+    if usage.reason == "IDLE":
+        return "idle"
+    return _EVENT_KINDS.get(usage.kind) or usage.kind.lower()
+
+
+def _describe_event(usage: UsageEvent) -> str:
+    """Build the human-readable explanation that the audit log shows for a license event."""
     checkout = usage.checkout
     details = usage.details
-    kind = "idle" if usage.reason == "IDLE" else _EVENT_KINDS.get(usage.kind) or usage.kind.lower()
     text = str(details.get("cause") or _REASON_MESSAGES.get(usage.reason, usage.reason))
     if isinstance(checkout, SeatGrant) and checkout.borrowed_until:
-        if usage.kind == "OUT":
-            kind = "loan"  # A checkout for offline use.
         if usage.reason == "EXPIRED":
             text = "The borrowing period has expired."
         until = format_utc(checkout.borrowed_until)[:16].replace("T", " ")  # YYYY-MM-DD HH:MM
@@ -86,9 +107,7 @@ def build_audit_event(usage: UsageEvent, at_us: int) -> AuditEvent:
         text += f" Repeated {repeats} time{'s' * (repeats != 1)}; this was the last occurrence."
     if address_denials := details.get("others"):
         text += f" This is the last of {address_denials} denials for clients at this address."
-    user = str(usage.holder.get("user", ""))
-    host = str(usage.holder.get("host", ""))
-    return AuditEvent(at_us, kind, usage.feature, user, host, usage.address, checkout.count, text)
+    return text
 
 
 def merge_events(events: Iterable[Mapping[str, Any]], limit: int) -> list[Mapping[str, Any]]:
