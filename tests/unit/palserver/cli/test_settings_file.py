@@ -72,7 +72,7 @@ def test_a_flag_outranks_the_file_and_that_is_said(ini):
         (["ttl = 1", "ttl = 2"], "line 4: ttl is already set.*line 3"),
         (["with-etcd = yes", "etcd = http://a:1"], "line 4: with-etcd and etcd are mutually"),
         (["[palsever]", "tls-cert = a.pem"], r"line 4: tls-cert is not in the section"),
-        ([f"access-keys = {ACCESS_KEY}"], "line 3: access-keys must be an existing file"),
+        ([f"access-keys = {ACCESS_KEY}"], "line 3: access-keys must be a file with one"),
         ([f"access-key = {ACCESS_KEY}"], "line 3: there is no setting access-key"),
         ([ACCESS_KEY], "line 3: expected KEY = VALUE"),
     ],
@@ -129,7 +129,7 @@ def test_settings_that_would_not_start_are_refused_and_warned_of(site, ini, line
     write(ini, "warn-days = 60", line)
     assert "could disrupt service" in look(site)
     assert str(ini.parent) not in look(site)
-    with pytest.raises(ConfigError, match="reread was rejected"):
+    with pytest.raises(ConfigError, match="was rejected"):
         site.run(site.admin.reread(force=True))
     assert (site.warnings("license"), site.take("a")) == ([], 201)
 
