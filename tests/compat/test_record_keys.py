@@ -171,6 +171,21 @@ CONSTANTS = [
     (ROLES, ("primary", "secondary", "tertiary")),
 ]
 
+STORED_NAMES = [
+    # Files in the state directory
+    *"served.json servers.json waits.json etcd.json licenses.json options.json clock.json".split(),
+    *"password.json prefix.json signers.json seats.db triad.db history.db events.db".split(),
+    # Reserved pool names and ID prefixes in the seat table
+    *("guests of ", "line of ", "removed ids", "waits:", "lingers:", "suite:", "removed:"),
+    # Placeholders in the usage history
+    *("(other users)", "(not licensed)"),
+]
+
+# Dict keys of the latest release that only named private attributes.
+PRIVATE_KEYS = set(
+    "license_of_0_3 coming_lines closed one_family remarks _digest _member _public".split()
+)
+
 INI_KEYS = (
     "license state-dir options listen ttl server-key access-keys tls-cert tls-key allow-plain"
     " max-connections trusted-proxy alias warn-days node with-etcd etcd-program etcd-port etcd"
@@ -231,15 +246,17 @@ def test_every_msgspec_struct_is_listed():
 
 
 def dict_keys(source, pattern):
-    """Return the keys of the dict literals in the files that match a glob pattern."""
-    return {
-        key.value
-        for path in source.folder.glob(pattern)
-        for node in ast.walk(ast.parse(path.read_bytes()))
-        if isinstance(node, ast.Dict)
-        for key in node.keys
-        if isinstance(key, ast.Constant) and str(key.value).isidentifier()
-    }
+    """Return the literal keys that the matching files put into dicts, except for HTML templates."""
+    keys = []
+    for path in source.folder.glob(pattern):
+        if path.parent.name == "console":
+            continue
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Dict):
+                keys += node.keys
+            elif isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Store):
+                keys.append(node.slice)
+    return {key.value for key in keys if isinstance(key, ast.Constant)}
 
 
 @pytest.mark.parametrize(
@@ -249,7 +266,7 @@ def test_the_keys_in_dict_literals_are_kept(pattern):
     """HTTP bodies, ``--json`` output and request files are built as dicts."""
     released_keys = dict_keys(released(RELEASES[-1]), pattern)
     assert released_keys
-    assert not released_keys - dict_keys(TODAY, pattern)
+    assert not released_keys - dict_keys(TODAY, pattern) - PRIVATE_KEYS
 
 
 def test_the_sql_schemas_are_kept():
@@ -258,3 +275,8 @@ def test_the_sql_schemas_are_kept():
     }
     assert schemas
     assert schemas <= texts_in(TODAY, "palserver")
+
+
+def test_the_names_in_stored_data_are_kept():
+    assert not set(STORED_NAMES) - texts_in(released(RELEASES[-1]), "palserver")
+    assert not set(STORED_NAMES) - texts_in(TODAY, "palserver")

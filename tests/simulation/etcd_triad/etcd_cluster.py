@@ -8,7 +8,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
-from palserver.triad.etcd.gateway import EtcdError
+from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, EtcdError
 from tests.simulation.etcd_triad.etcd_state import State
 
 MEMBERS = ("etcd0", "etcd1", "etcd2")
@@ -222,7 +222,7 @@ class VirtualGateway:
             timer.cancel()
         if isinstance(result, dict):
             return result
-        raise result or EtcdError("no answer in time")
+        raise result or EtcdError(f"{TIMEOUT_PREFIX} in time")
 
     async def stream(self, ask):
         """See `Gateway`."""

@@ -22,7 +22,7 @@ from tests.simulation.fake_triad.shortcuts import Carried
 
 HOST = "127.0.0.1"
 PORTS = {"primary": 27001, "secondary": 27002, "tertiary": 27003}
-NO_LOCK = SimpleNamespace(hold=lambda *_: None)
+NO_LOCK = SimpleNamespace(acquire=lambda *_: None)
 NO_LOG = SimpleNamespace(write=lambda _: None, reopen=lambda: None)
 
 _files = {}
@@ -127,8 +127,8 @@ class VirtualServer:
         node, self.admin = process._create_node(settings, _files[key], NO_LOG, NO_LOCK, self.port)
         if is_triad:
             node.store.etcd.gateway = VirtualGateway(self.etcd, self.name, self.loop)
-            node.store.absent_servers._fetch_status = self._look_at
-            node.store.absent_servers._has_same_features = partial(asyncio.sleep, 0.01)
+            node.store.prober._fetch_status = self._look_at
+            node.store.prober._has_same_features = partial(asyncio.sleep, 0.01)
         node._record_usage = partial(self._publish, node._record_usage)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node

@@ -14,7 +14,7 @@ from typing import Any
 
 from fakeserver.http.guard import create_signer
 from fakeserver.http.messages import HttpRequest
-from fakeserver.http.server import _signed
+from fakeserver.http.server import _with_signature
 from palclient import values
 from palclient.core.flow import HttpResponse, PendingRequest, RequestFailure
 from palclient.licenses.file.signing import SigningKey, new_key
@@ -170,7 +170,7 @@ class Wire:
             body=call.request.body,
         )
         replies: list[Reply] = []
-        _signed(replies.append, signer, request)(write_reply(status, body))
+        _with_signature(replies.append, signer, request)(write_reply(status, body))
         return replies[0]
 
     def grants(self, signer: ResponseSigner, call: PendingRequest, honest: Reply) -> Reply | None:

@@ -6,10 +6,13 @@ import time
 import pytest
 
 from palclient import Client, __version__
+from palclient.issuing import Feature
 from tests.compat.releases import SERVER_RELEASES, TODAY, released
 from tests.compat.servers import administer, install, new_triad
+from tests.support.etcd.keyed_triad import KeyTriad
 from tests.support.etcd.triad import LIMIT_S, assert_kept
 from tests.support.processes import wait_until
+from tests.support.systems import needs_linux
 
 
 class Site:
@@ -84,3 +87,24 @@ def test_a_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
             assert site.use()
             site.administer(secondary)
             assert (lease.valid, lease.grant.seq) == (True, seq)
+
+
+@needs_linux("several loopback addresses, and /proc")
+def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
+    old = released(SERVER_RELEASES[-1])
+    with KeyTriad(tmp_path) as triad:
+        triad.features = (Feature("F", seats=20, borrow_hours=720),)
+        triad.write_license()
+        for node in triad.nodes:
+            install(old, node)
+        triad.start()
+        client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
+        with client, client.checkout("F", ttl=20) as lease:
+            site = Site(triad, lease)
+            assert not site.use()
+            for source in (TODAY, old):
+                for node in reversed(triad.nodes):
+                    site.restart(node, source)
+                assert site.use() is (source is TODAY)
+                site.administer(triad.primary)
+            assert lease.valid
