@@ -22,7 +22,7 @@ from palserver.model.seats import (
 )
 from palserver.model.timing import LONG_AGO, NEVER
 
-BARRIER_OP = 1
+INITIAL_NOOP = 1
 """The first operation of each term, which is a no-op as in Raft (E3)."""
 
 COMPACTION_THRESHOLD = 20_000
@@ -81,7 +81,7 @@ class DurableState:
         """The last operation in the table. All earlier operations are present too."""
         return last_version(self.lineage)
 
-    def has_history(self, candidate: Role) -> bool:
+    def knows_of_prior_grants(self, candidate: Role) -> bool:
         """Whether this node knows that a node other than ``candidate`` may have granted seats."""
         return voting_rules.has_history(self.ballot, self.last_applied.term, candidate)
 
@@ -148,7 +148,7 @@ class DurableState:
         self.lineage = lineage
         self.effects.append(events.AdoptPieces(lineage=lineage))
 
-    def mark_complete(self) -> None:
+    def mark_log_complete(self) -> None:
         """Record that the table is in sync with a live master, so no records are missing (E2)."""
         self._min_trusted_term = LONG_AGO
         if self.voter.may_have_lost_records or self.voter.started_empty:
@@ -162,8 +162,8 @@ class DurableState:
         """Start a term as master: advance the fencing token, and log the initial no-op (E3)."""
         self.voter = self.voter.after_election()
         self.table.advance_fencing_token(first_fencing_token(term))
-        self.append((), now, up_to=RecordVersion(term, BARRIER_OP))
-        self.mark_complete()
+        self.append((), now, up_to=RecordVersion(term, INITIAL_NOOP))
+        self.mark_log_complete()
 
     def clear(self, now: float) -> None:
         """Discard all leases and tombstones, as a new FLEXnet master does (G5, E9)."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from fakeserver.consensus.durable_state import BARRIER_OP, DurableState
+from fakeserver.consensus.durable_state import INITIAL_NOOP, DurableState
 from fakeserver.consensus.failure_detector import create_failure_detector
 from fakeserver.consensus.handover import HandoverCoordinator
 from fakeserver.consensus.link_log import PeerConnectionLogger
@@ -74,7 +74,7 @@ class Replica:
         self.is_stopping = False
         self.halt: Halt | None = None  # Set when the process should exit.
         self.effects = self.durable.effects  # Queued I/O for the caller to execute.
-        self.configuration = digest_configuration(config, config.options)
+        self.config_digest = digest_configuration(config, config.options)
         self._config = config
         self._election = ElectionManager(
             self.role, self.durable, heartbeat_s=config.heartbeat_s, failover_s=self.failover_s
@@ -276,7 +276,7 @@ class Replica:
             self._handover.on_master_update(previous_master, self.detector.known_master(now))
         if self.state is ReplicaState.SERVING:  # The master logs configuration mismatches.
             self.effects += self._connection_logger.compare_configs(
-                self.detector, self.configuration
+                self.detector, self.config_digest
             )
         is_in_sync = request.term == self.ballot.term == self.durable.last_applied.term
         return self._build_response(request, accepted=request.leading and is_in_sync)
@@ -301,7 +301,7 @@ class Replica:
             )
             durable.append(new_records, now, up_to=master_version)
             self._fetch = None
-        durable.mark_complete()  # No records are missing now.
+        durable.mark_log_complete()  # No records are missing now.
         return self._build_response(request, accepted=True)
 
     def _follow(self, request: Heartbeat | AppendRequest, now: float) -> None:
@@ -385,7 +385,7 @@ class Replica:
             if is_new_master:
                 self._begin_term(now)
             else:
-                self.durable.mark_complete()
+                self.durable.mark_log_complete()
 
     def _continue_fetch(self, fetch: SnapshotFetcher, now: float) -> None:
         """Send the next chunk request when due. A follower abandons a stalled transfer."""
@@ -442,7 +442,7 @@ class Replica:
             return
         # The commit ensures that the next master finds every grant. Check the lease as well,
         # because the acknowledgment may have been delayed until after it expired.
-        if self.replication.committed < BARRIER_OP or now >= self.lease_until:
+        if self.replication.committed < INITIAL_NOOP or now >= self.lease_until:
             return
         self._change_state(Transition.REPLICATED)
         # Announce this immediately, so that the peers redirect their waiting clients here.
@@ -572,7 +572,7 @@ class Replica:
             master=master,
             master_term=master_term,
             hears=self.detector.responsive_peers(now),  # Reveals one-way network failures.
-            configuration=self.configuration,
+            configuration=self.config_digest,
         )
         self.effects += [PeerSend(to=peer, message=message) for peer in PEER_ROLES[self.role]]
 

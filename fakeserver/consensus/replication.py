@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from itertools import chain, islice
 
-from fakeserver.consensus.durable_state import BARRIER_OP
+from fakeserver.consensus.durable_state import INITIAL_NOOP
 from fakeserver.model.lineage import Lineage, extend_lineage
 from fakeserver.model.peer_messages import AppendRequest, AppendResponse, HeartbeatResponse
 from fakeserver.model.roles import PEER_ROLES
@@ -59,8 +59,8 @@ class LogReplicator:
     ) -> None:
         """Set up the leader's state for a new term. ``lineage`` is its log position per term."""
         self.term = lineage[-1].term
-        self.op = BARRIER_OP  # The last operation logged, at first the term's initial no-op.
-        self.next_version = RecordVersion(self.term, BARRIER_OP + 1)
+        self.op = INITIAL_NOOP  # The last operation logged, at first the term's initial no-op.
+        self.next_version = RecordVersion(self.term, INITIAL_NOOP + 1)
         self.committed = 0  # The last operation stored on a majority (Raft's commitIndex).
         self.lease_start = LONG_AGO  # When the last acknowledged message was sent.
         self.followers = {peer: FollowerProgress() for peer in PEER_ROLES[role]}
@@ -161,7 +161,7 @@ class LogReplicator:
             if records is not None:
                 return self._build_request(now, base_op=acked_op, records=records, lineage=())
         # If the term has only its initial no-op, an up-to-date follower can append that directly.
-        base_op = 0 if self.op == BARRIER_OP else self.op
+        base_op = 0 if self.op == INITIAL_NOOP else self.op
         lineage = extend_lineage(self._lineage, RecordVersion(self.term, self.op))
         return self._build_request(now, base_op=base_op, records=(), lineage=lineage)
 

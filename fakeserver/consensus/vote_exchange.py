@@ -36,7 +36,9 @@ class ElectionManager:
     ) -> VoteResponse:
         """Grant or reject a Raft vote. ``leading_until`` is when our own master lease expires."""
         durable = self._durable
-        has_history = durable.has_history(request.sender)  # Seats may have been granted before.
+        has_history = durable.knows_of_prior_grants(
+            request.sender
+        )  # Seats may have been granted before.
         if self._has_priority_over(request, now):  # This node is the preferred candidate.
             decision = VoteDecision(granted=False, retry_s=self._heartbeat_s)
             return self.build_response(request, decision, has_history=has_history)
@@ -143,7 +145,7 @@ class ElectionManager:
         request = VoteRequest(
             **self._durable.message_header(),
             asked_term=term,
-            has_history=self._durable.has_history(self._role),
+            has_history=self._durable.knows_of_prior_grants(self._role),
         )
         self._durable.effects += [
             PeerSend(to=peer, message=request) for peer in PEER_ROLES[self._role]
@@ -169,7 +171,7 @@ class ElectionManager:
             return None
         # Do not take over while another master may be alive. If this node lost its data, also wait
         # until any client leases granted by earlier masters (`has_history`) have expired.
-        has_history = durable.has_history(self._role) or any(
+        has_history = durable.knows_of_prior_grants(self._role) or any(
             vote.has_history for vote in candidacy.votes
         )
         unknown_leases_until = durable.voter.unknown_leases_until(has_history=has_history)

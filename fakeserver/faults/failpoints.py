@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from fakeserver.consensus.durable_state import BARRIER_OP
+from fakeserver.consensus.durable_state import INITIAL_NOOP
 from fakeserver.model import events
 from fakeserver.model.peer_messages import (
     AppendRequest,
@@ -100,7 +100,7 @@ def _mid_barrier(_event: events.Event, effects: Sequence[events.Effect]) -> int 
         lambda effect: (
             isinstance(effect, events.PeerSend)
             and isinstance(effect.message, AppendRequest)
-            and effect.message.op == BARRIER_OP
+            and effect.message.op == INITIAL_NOOP
         ),
     )
 

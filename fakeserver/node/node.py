@@ -1,6 +1,6 @@
 """The state machine of one fake server, which connects consensus to the license service.
 
-`Replica` decides whether the node may serve, and `LicenseService` handles the requests. Requests
+`Replica` decides whether the node may serve, and `LicenseRequestDispatcher` handles the requests. Requests
 wait in `LongPollQueue` for a master, and responses in `UncommittedResponseQueue` for replication.
 """
 
@@ -17,12 +17,17 @@ from fakeserver.model.peer_messages import PeerResponse
 from fakeserver.node.expired_features import ExpiredFeatureCheckoutHandler
 from fakeserver.node.pending import UncommittedResponseQueue
 from palclient.licenses.options.reader import OptionsFile
-from palserver.licensing.rules.option_rules import OptionRules, build_option_rules
-from palserver.licensing.service import LicenseService
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
+from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.digests import digest_configuration, digests_by_part
-from palserver.model.long_poll import MAX_LONG_POLLS, LongPollQueue, LongPollRequest, MasterHint
+from palserver.model.long_poll import (
+    MAX_LONG_POLLS,
+    LongPollQueue,
+    LongPollRequest,
+    MasterRedirectInfo,
+)
 from palserver.model.problems import ApiResponse, format_utc, problem_response
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
@@ -45,7 +50,7 @@ class NodeStateMachine:
         self._names = dict(zip(Role, config.triad, strict=True))
         self._node_info = {"node": self._names[config.role], "role": config.role.value}
         self._replica = Replica(config, disk, now)
-        self._service: LicenseService | None = None  # Set only while this node is master.
+        self._service: LicenseRequestDispatcher | None = None  # Set only while this node is master.
         self._long_polls = LongPollQueue()  # Requests that are waiting for a master.
         self._uncommitted = UncommittedResponseQueue()
         self._status_count = 0  # The sequence number of status responses.
@@ -144,7 +149,7 @@ class NodeStateMachine:
             self._respond(call.token, rejection)
 
     def _serve(
-        self, service: LicenseService, call: ClientCall, *, received_at: float, now: float
+        self, service: LicenseRequestDispatcher, call: ClientCall, *, received_at: float, now: float
     ) -> None:
         """Execute a client's request, holding the response until its writes are replicated."""
         if len(self._uncommitted.waiting) >= MAX_LONG_POLLS:
@@ -237,7 +242,7 @@ class NodeStateMachine:
         replica = self._replica
         if replica.replication is None:
             raise ValueError("only the master can serve")
-        self._service = LicenseService(
+        self._service = LicenseRequestDispatcher(
             self.config,
             replica.durable.table,
             replica.replication,
@@ -270,7 +275,7 @@ class NodeStateMachine:
             self._expired_features = event.features
         elif isinstance(event, events.ReloadOptions):
             self._rules = _build_rules(self.config, event.options)
-            self._replica.configuration = digest_configuration(self.config, event.options)
+            self._replica.config_digest = digest_configuration(self.config, event.options)
         else:
             self.config = replace(self.config, wall_epoch_s=event.wall_epoch_s)
         if self._service:
@@ -281,7 +286,7 @@ class NodeStateMachine:
                 state, self._expired_features
             )
 
-    def _expire_leases(self, service: LicenseService, now: float) -> None:
+    def _expire_leases(self, service: LicenseRequestDispatcher, now: float) -> None:
         """Release the seats of expired leases, and log them.
 
         This pauses during a leadership handover, so that the successor can catch up.
@@ -320,13 +325,13 @@ class NodeStateMachine:
         }
         self._replica.effects.append(events.Answer(token=token, status=response.status, body=body))
 
-    def _master_hint(self, now: float) -> MasterHint:
+    def _master_hint(self, now: float) -> MasterRedirectInfo:
         """Return what this node knows about the master, for redirecting clients to it."""
         detector = self._replica.detector
         known = detector.known_master(now)
         if known:
             self._highest_master_term = max(self._highest_master_term, known.term)
-        return MasterHint(
+        return MasterRedirectInfo(
             master=known.master if known else None,
             master_term=known.term if known else 0,
             quorum=detector.has_quorum(now),
@@ -351,11 +356,11 @@ class NodeStateMachine:
             "server_time": format_utc(self.config.wall_epoch_s + now),
             "protocol": "1",
             "software": self.config.software,
-            "configuration": digests_by_part(self._replica.configuration),
+            "configuration": digests_by_part(self._replica.config_digest),
             "hears": [role.value for role in self._replica.detector.responsive_peers(now)],
         }
 
-    def _protocol_state(self, hint: MasterHint, now: float) -> str:
+    def _protocol_state(self, hint: MasterRedirectInfo, now: float) -> str:
         """Map the consensus state to the ``state`` field that clients see in a status response."""
         if self._replica.state is ReplicaState.SERVING:
             return "master"
@@ -376,7 +381,9 @@ def _mark_indeterminate(rejection: ApiResponse) -> ApiResponse:
     return ApiResponse(status=rejection.status, body={**rejection.body, "may_have_acted": True})
 
 
-def _build_rules(config: FakeNodeConfig, options: OptionsFile | None) -> OptionRules | None:
+def _build_rules(
+    config: FakeNodeConfig, options: OptionsFile | None
+) -> OptionsFileRuleIndex | None:
     if options is None:
         return None
     return build_option_rules(options, config.lines)

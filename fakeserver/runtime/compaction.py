@@ -38,7 +38,7 @@ class LogCompactor:
             if self._disk.table.copy_next_batch():
                 self._next_step = loop.call_later(STEP_INTERVAL_S, self._run_step)
             else:
-                flushed = loop.run_in_executor(None, self._disk.table.flush_copy)
+                flushed = loop.run_in_executor(None, self._disk.table.sync_compacted_file)
                 flushed.add_done_callback(self._finish)
         except OSError as error:
             self._abort(error)

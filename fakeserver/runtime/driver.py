@@ -16,7 +16,7 @@ from functools import partial
 from itertools import count, filterfalse
 from typing import Any, Protocol
 
-from fakeserver.consensus.durable_state import BARRIER_OP
+from fakeserver.consensus.durable_state import INITIAL_NOOP
 from fakeserver.faults.behavior import PeerFilter
 from fakeserver.faults.failpoints import FailpointMatcher
 from fakeserver.http.server import Cancel, Respond
@@ -379,7 +379,7 @@ class NodeDriver:
             version = RecordVersion(message.term, message.op)
             # One follower's ack commits an operation, so no client waits for the second one.
             is_committed = version <= self._highest_acked
-            is_redundant_ack = is_committed and message.op > BARRIER_OP
+            is_redundant_ack = is_committed and message.op > INITIAL_NOOP
             self._highest_acked = max(self._highest_acked, version)
         if is_redundant_ack and message.sender is Role.TERTIARY:
             # The third node never becomes master, so it may lag. Delaying its ack lets more

@@ -16,7 +16,7 @@ from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.model.addresses import format_server_name
-from palserver.model.license_lines import PoolLine, format_expiry_date
+from palserver.model.license_lines import PoolLicenseLine, format_expiry_date
 from palserver.model.roles import Role
 
 
@@ -103,7 +103,7 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
     return LoadedLicense(config=config, facts=facts, daemon=daemon, file=license_file)
 
 
-def format_test_license_line(name: str, line: PoolLine) -> str:
+def format_test_license_line(name: str, line: PoolLicenseLine) -> str:
     """Return the license line that the test publisher signs for ``line`` with ``signed=True``."""
     from palclient.licenses.file.feature_lines import format_date
 

@@ -185,7 +185,7 @@ class TableLogFile:
         write_all(self._compacted_file, encode_line(_encode_entry(entry)))
         return self._copied_count < len(self._records_to_copy)
 
-    def flush_copy(self) -> None:
+    def sync_compacted_file(self) -> None:
         """Sync the compacted log on a worker thread, so that `finish_compaction` is fast."""
         # The compaction may have been aborted.
         with suppress(FileNotFoundError), open(self._compacted_path, "r+b") as file:

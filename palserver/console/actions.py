@@ -9,15 +9,15 @@ from typing import Any
 
 from starlette.responses import Response
 
-from palserver.console.page_request import PageRequest
+from palserver.console.page_request import ConsoleRequest
 
 
-async def confirm_release(request: PageRequest) -> Response:
+async def confirm_release(request: ConsoleRequest) -> Response:
     """Show the confirmation page for releasing a user's seats of a feature on one host."""
     return request.render("free", 200, **_read_holder_fields(request))
 
 
-async def release_seats(request: PageRequest) -> Response:
+async def release_seats(request: ConsoleRequest) -> Response:
     """Release the seats named in the submitted form, like ``palserver remove``."""
     holder = _read_holder_fields(request)
     force = bool(request.field("force"))
@@ -34,17 +34,17 @@ async def release_seats(request: PageRequest) -> Response:
     return request.render_message(200, "Freed", text)
 
 
-def _read_holder_fields(request: PageRequest) -> dict[str, str]:
+def _read_holder_fields(request: ConsoleRequest) -> dict[str, str]:
     # Do not strip the values: a name may begin or end with a space.
     return {name: request.fields.get(name, "") for name in ("feature", "user", "host")}
 
 
-async def preview_reread(request: PageRequest) -> Response:
+async def preview_reread(request: ConsoleRequest) -> Response:
     """Show what reloading this server's configuration files would change."""
     return _render_reread_page(request, await request.run_command("reread", {"preview": True}))
 
 
-async def reread(request: PageRequest) -> Response:
+async def reread(request: ConsoleRequest) -> Response:
     """Reload the configuration, unless the changes differ from the preview that was confirmed."""
     preview = await request.run_command("reread", {"preview": True})
     if request.field("seen") != _hash_preview(preview):
@@ -56,7 +56,7 @@ async def reread(request: PageRequest) -> Response:
 
 
 def _render_reread_page(
-    request: PageRequest, result: Mapping[str, Any], status: int = 200, *, is_done: bool = False
+    request: ConsoleRequest, result: Mapping[str, Any], status: int = 200, *, is_done: bool = False
 ) -> Response:
     """Render the preview of a configuration reload or, with ``is_done``, its result.
 

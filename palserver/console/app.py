@@ -26,7 +26,7 @@ from palserver.console.login import (
     is_local_request,
 )
 from palserver.console.overview import OverviewPage
-from palserver.console.page_request import CONSOLE_DIR, PageRequest, build_url
+from palserver.console.page_request import CONSOLE_DIR, ConsoleRequest, build_url
 from palserver.events.event import AuditEvent
 from palserver.node.node import ServerNode
 from palserver.state_dir.admin_channel import CommandHandler
@@ -55,7 +55,7 @@ STATIC_MEDIA_TYPES = {
     "/console/static/icon.svg": "image/svg+xml",
 }
 
-Handler = Callable[[PageRequest], Awaitable[Response]]
+Handler = Callable[[ConsoleRequest], Awaitable[Response]]
 
 log = logging.getLogger("palserver")
 
@@ -141,7 +141,7 @@ class ConsoleApp:
             step = f"add alias = {name} to {settings.config.name}, and run `palserver reread`"
         return f"If this name belongs to the server, {step}."
 
-    async def _read_request(self, http: Request) -> PageRequest:
+    async def _read_request(self, http: Request) -> ConsoleRequest:
         """Parse the query or form fields, and accept the session cookie on a secure connection."""
         content = http.scope["query_string"]
         if http.method == "POST":
@@ -155,7 +155,7 @@ class ConsoleApp:
         if cookie and _is_secure_connection(http):
             password = read_password_or_default(self._node.settings.state_dir)
             token = self._sessions.read_token(cookie, password)
-        return PageRequest(
+        return ConsoleRequest(
             node=self._node,
             run_command=self._run_command,
             http=http,
@@ -163,7 +163,7 @@ class ConsoleApp:
             session_token=token,
         )
 
-    async def _route(self, request: PageRequest) -> Response:
+    async def _route(self, request: ConsoleRequest) -> Response:
         """Dispatch a request, enforcing login and CSRF protection on protected routes."""
         method = request.http.method.replace("HEAD", "GET")
         path = request.http.scope["path"]
@@ -192,14 +192,14 @@ class ConsoleApp:
 
     # --- login ------------------------------------------------------------------------------------
 
-    async def _show_login(self, request: PageRequest) -> Response:
+    async def _show_login(self, request: ConsoleRequest) -> Response:
         return (
             self._redirect_after_login(request)
             if request.session_token
             else self._render_login(request, 200)
         )
 
-    async def _log_in(self, request: PageRequest) -> Response:
+    async def _log_in(self, request: ConsoleRequest) -> Response:
         """Handle the login form: rate-limit attempts, verify the password and start a session."""
         http = request.http
         password = read_password_or_default(self._node.settings.state_dir)
@@ -223,7 +223,7 @@ class ConsoleApp:
         response = self._redirect_after_login(request)
         return _set_session_cookie(response, request, self._sessions.create_cookie(password))
 
-    async def _verify_password(self, request: PageRequest, password: PasswordHash) -> bool:
+    async def _verify_password(self, request: ConsoleRequest, password: PasswordHash) -> bool:
         """Check the submitted password off the event loop, and record the attempt for auditing."""
         async with self._hash_lock:
             is_valid = await asyncio.to_thread(password.matches, request.fields.get("password", ""))
@@ -234,17 +234,17 @@ class ConsoleApp:
         log.info("Console, from %s: %s", actor["address"], detail)
         return is_valid
 
-    async def _log_out(self, request: PageRequest) -> Response:
+    async def _log_out(self, request: ConsoleRequest) -> Response:
         self._sessions.revoke(request.session_token)
         return _set_session_cookie(RedirectResponse("/", 303), request, "")
 
-    def _redirect_after_login(self, request: PageRequest) -> Response:
+    def _redirect_after_login(self, request: ConsoleRequest) -> Response:
         """Redirect to the requested page, allowing only known routes to avoid an open redirect."""
         target = request.field("next")
         is_known = ("GET", target.partition("?")[0]) in self._protected_routes
         return RedirectResponse(target if is_known else "/", 303)
 
-    def _render_login(self, request: PageRequest, status: int, error: str = "") -> Response:
+    def _render_login(self, request: ConsoleRequest, status: int, error: str = "") -> Response:
         """Render the login page, which also explains a missing password or insecure connection."""
         try:
             has_password = bool(read_password(self._node.settings.state_dir).hash)
@@ -258,7 +258,7 @@ class ConsoleApp:
         )
 
 
-async def _serve_static(request: PageRequest) -> Response:
+async def _serve_static(request: ConsoleRequest) -> Response:
     path = request.http.scope["path"]
     content = (CONSOLE_DIR / path.removeprefix("/console/")).read_bytes()
     return Response(content, media_type=STATIC_MEDIA_TYPES[path])
@@ -278,7 +278,7 @@ def _cookie_name(http: Request, node: ServerNode) -> str:
     return f"{'__Host-' * has_tls(http)}palserver-{suffix}"
 
 
-def _set_session_cookie(response: Response, request: PageRequest, value: str) -> Response:
+def _set_session_cookie(response: Response, request: ConsoleRequest, value: str) -> Response:
     """Set the session cookie on a response, or delete it if ``value`` is empty."""
     response.set_cookie(
         _cookie_name(request.http, request.node),

@@ -10,11 +10,11 @@ from starlette.responses import Response
 
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.console.holders import CheckoutListCache, FeatureCheckoutList
-from palserver.console.page_request import PageRequest
+from palserver.console.page_request import ConsoleRequest
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.model.alerts import ServerHealth
 from palserver.model.license_lines import (
-    PoolLine,
+    PoolLicenseLine,
     all_spans,
     format_expiry_date,
     has_overlapping_orders,
@@ -46,7 +46,7 @@ MAX_SEARCH_TERMS = 5
 """Each term costs one pass over all checkouts."""
 
 
-def _can_view_usage(request: PageRequest) -> bool:
+def _can_view_usage(request: ConsoleRequest) -> bool:
     """Return whether the visitor is logged in or would be allowed to read ``/v1/usage``."""
     is_authorized = request.node.guard.is_authorized(Usage(), request.http.headers.raw)
     # The master serves that endpoint, so local access keys only count if they match the master's.
@@ -62,7 +62,7 @@ class OverviewPage:
         self._node = node
         self._checkouts = CheckoutListCache(node)
 
-    async def show(self, request: PageRequest) -> Response:
+    async def show(self, request: ConsoleRequest) -> Response:
         """Render the home page, including seats and licenses only if the visitor may view them.
 
         The query parameters ``q``, ``feature``, ``sort`` and ``skip`` search, filter, sort and
@@ -189,7 +189,7 @@ def _describe_servers(
 
 
 def _search_features(
-    request: PageRequest, checkouts_by_feature: Mapping[str, FeatureCheckoutList]
+    request: ConsoleRequest, checkouts_by_feature: Mapping[str, FeatureCheckoutList]
 ) -> Iterator[dict[str, Any]]:
     """Yield the seat counts and matching checkouts of each feature that matches the search."""
     node = request.node
@@ -260,7 +260,7 @@ def _build_license_rows(node: ServerNode, *, is_admin: bool) -> list[dict[str, A
 
 
 def _build_total_row(
-    feature: str, lines: Sequence[PoolLine], now_s: float, warning_period_s: float
+    feature: str, lines: Sequence[PoolLicenseLine], now_s: float, warning_period_s: float
 ) -> dict[str, Any]:
     """Combine a feature's licenses into one table row, with the total seats and latest expiry."""
     valid_lines = [line for line in lines if line.is_valid_at(now_s)]
@@ -270,7 +270,7 @@ def _build_total_row(
 
 
 def _build_license_row(
-    feature: str, line: PoolLine, now_s: float, warning_period_s: float
+    feature: str, line: PoolLicenseLine, now_s: float, warning_period_s: float
 ) -> dict[str, Any]:
     """Describe one line of a license file for display in the console's license table."""
     return {

@@ -64,7 +64,7 @@ _TEMPLATES.filters.update(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PageRequest:
+class ConsoleRequest:
     """A browser request that has passed the origin checks, with helpers to render the response.
 
     Attributes:

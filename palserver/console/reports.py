@@ -12,7 +12,7 @@ from markupsafe import Markup
 from starlette.responses import Response
 
 from palserver import clock
-from palserver.console.page_request import PageRequest
+from palserver.console.page_request import ConsoleRequest
 from palserver.events.event import ADMIN_EVENT_KINDS, MAX_TIMESTAMP_US, EventQuery, parse_time
 from palserver.history.groups import has_host_groups
 from palserver.history.page import LEGEND, render_chart, split_by_feature
@@ -34,7 +34,7 @@ KIND_FILTERS = {
 }
 
 
-async def show_events(request: PageRequest) -> Response:
+async def show_events(request: ConsoleRequest) -> Response:
     """Render one page of audit events from all servers, newest first, using the form's filters."""
     now_s = clock.wall_s()
     since = request.field("since")
@@ -65,7 +65,7 @@ async def show_events(request: PageRequest) -> Response:
     )
 
 
-async def show_usage(request: PageRequest) -> Response:
+async def show_usage(request: ConsoleRequest) -> Response:
     """Show the usage report for the requested date range."""
     try:
         since, until = _parse_date_range(request)
@@ -75,7 +75,9 @@ async def show_usage(request: PageRequest) -> Response:
     return await asyncio.to_thread(_render_usage, request, report, since, until)
 
 
-def _render_usage(request: PageRequest, report: HistoryReport, since: str, until: str) -> Response:
+def _render_usage(
+    request: ConsoleRequest, report: HistoryReport, since: str, until: str
+) -> Response:
     """Render the usage page, with a daily chart for each feature that was licensed or used."""
     days = split_by_feature(report.days)
     selected_feature = request.field("feature")
@@ -95,7 +97,7 @@ def _render_usage(request: PageRequest, report: HistoryReport, since: str, until
     )
 
 
-async def send_csv(request: PageRequest) -> Response:
+async def send_csv(request: ConsoleRequest) -> Response:
     """Send the usage report as a CSV download, in the format of ``palserver report --csv``."""
     try:
         since, until = _parse_date_range(request)
@@ -107,7 +109,7 @@ async def send_csv(request: PageRequest) -> Response:
     return Response(text.encode("utf-8-sig"), headers=headers, media_type="text/csv")
 
 
-def _parse_date_range(request: PageRequest) -> tuple[str, str]:
+def _parse_date_range(request: ConsoleRequest) -> tuple[str, str]:
     """Return the report's first and last day as ISO dates. Raises ValueError."""
     until = date.fromisoformat(request.field("until") or local_day(clock.wall_s()).isoformat())
     default_since = max(until, date(1970, 1, 1)) - timedelta(days=DEFAULT_PERIOD_DAYS - 1)
@@ -117,13 +119,13 @@ def _parse_date_range(request: PageRequest) -> tuple[str, str]:
     return since.isoformat(), until.isoformat()
 
 
-def _render_date_range_error(request: PageRequest) -> Response:
+def _render_date_range_error(request: ConsoleRequest) -> Response:
     text = "Enter dates in the format 2026-01-31, with the earlier date first."
     return request.render_message(400, "Invalid date range", text)
 
 
 async def _load_report(
-    request: PageRequest, since: str, until: str, *, by_group: bool
+    request: ConsoleRequest, since: str, until: str, *, by_group: bool
 ) -> HistoryReport:
     """Build a usage report from the local history and that of the other servers.
 

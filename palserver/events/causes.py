@@ -45,7 +45,7 @@ def _redact_feature_name(denial: UsageEvent) -> UsageEvent:
     )
 
 
-class DenialExplainer:
+class CheckoutDenialExplainer:
     """Adds causes to the denials of one master term."""
 
     def __init__(self, table: SeatTable) -> None:

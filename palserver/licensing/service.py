@@ -23,7 +23,7 @@ from palserver.licensing.handlers.checkins import handle_checkin
 from palserver.licensing.handlers.checkouts import CheckoutHandler
 from palserver.licensing.handlers.renewals import handle_renewal
 from palserver.licensing.handlers.usage_report import EntryCache, UsageReportBuilder
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.term_state import MasterTermState
 from palserver.licensing.tracking.expiry import MAX_EXPIRY_CHECKS
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
@@ -41,7 +41,7 @@ EXPIRY_BATCH_SIZE = 100
 """The maximum number of leases per `expire` call, which then blocks requests for about 5 ms."""
 
 
-class LicenseService:
+class LicenseRequestDispatcher:
     """Handles license requests for one term of a master, one at a time.
 
     The service only reads the seat table. The caller must apply each decision's records before the
@@ -57,7 +57,7 @@ class LicenseService:
         *,
         failover_s: float,
         now: float,
-        rules: OptionRules | None = None,
+        rules: OptionsFileRuleIndex | None = None,
         grace_s: float = timing.NEVER,
     ) -> None:
         """Set up request handling for a newly elected master, starting from the seat ``table``.
@@ -136,7 +136,7 @@ class LicenseService:
 
     # --- for the administrator --------------------------------------------------------------------
 
-    def reconfigure(self, config: NodeConfig, rules: OptionRules | None) -> None:
+    def reconfigure(self, config: NodeConfig, rules: OptionsFileRuleIndex | None) -> None:
         """Apply a new license and options file. Current holders keep their seats."""
         state = self.state
         state.config = config

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from palserver.licensing.allocation.write_planner import SeatWritePlanner
 from palserver.licensing.decision import RequestDecision, SeatWriteLog
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.tracking.expiry import MAX_EXPIRY_CHECKS, LeaseExpirySchedule
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.queue import QUEUED_PREFIX, CheckoutWaitQueue
@@ -51,7 +51,7 @@ class MasterTermState:
         *,
         failover_s: float,
         now: float,
-        rules: OptionRules | None,
+        rules: OptionsFileRuleIndex | None,
         grace_s: float,
     ) -> None:
         """Rebuild a newly elected master's in-memory indexes from the stored seat table."""
@@ -75,7 +75,7 @@ class MasterTermState:
 
     @property
     def next_expiry(self) -> float:
-        """The time at which `LicenseService.expire` must run again. No lease expires earlier."""
+        """The time at which `LicenseRequestDispatcher.expire` must run again. No lease expires earlier."""
         is_counting = self.counts is not None and not self.counts.is_complete
         if self._unscheduled or is_counting:
             return self._term_started_at  # In the past, so the next batch runs immediately.
@@ -91,7 +91,7 @@ class MasterTermState:
         """Return the held seats per MAX, RESERVE and LINGER rule, or None without such rules.
 
         The counts are rebuilt whenever the rules change. For a large seat table they start out
-        incomplete, and `LicenseService.expire` finishes the scan in batches.
+        incomplete, and `LicenseRequestDispatcher.expire` finishes the scan in batches.
         """
         if self.rules is None or not self.rules.needs_counts:
             return None

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from palclient.text.source import REMOVE_TXT_ADVICE
-from palserver.model.license_lines import PoolLine, count_for_version, valid_spans
+from palserver.model.license_lines import PoolLicenseLine, count_for_version, valid_spans
 from palserver.model.problems import format_utc
 from palserver.model.timing import LONG_AGO
 
 MAX_NAMES_SHOWN = 3
 
-LinesByFeature = Mapping[str, Sequence[PoolLine]]
+LinesByFeature = Mapping[str, Sequence[PoolLicenseLine]]
 """The license lines that provide each feature's seats."""
 
 
@@ -99,7 +99,7 @@ def _find_expiring_features(
     return expiring
 
 
-def _is_renewed(timeline: Mapping[float, Sequence[PoolLine]], change_s: float) -> bool:
+def _is_renewed(timeline: Mapping[float, Sequence[PoolLicenseLine]], change_s: float) -> bool:
     """Whether every version has at least as many seats at ``change_s`` as just before."""
     before, after = (
         valid_spans(timeline[max(start_s for start_s in timeline if start_s <= wall_s)], wall_s)

@@ -11,7 +11,7 @@ from hashlib import sha256
 from operator import attrgetter
 
 from palclient.licenses.options.reader import OptionsFile
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.node_config import NodeConfig
 
 DIGEST_DIGITS = 12
@@ -31,7 +31,7 @@ CONFIG_PARTS = {
 def digest_configuration(
     config: NodeConfig,
     options: OptionsFile | None,
-    pools: Mapping[str, Sequence[PoolLine]] | None = None,
+    pools: Mapping[str, Sequence[PoolLicenseLine]] | None = None,
 ) -> str:
     """Hash the settings, licenses and options so that servers can detect a config mismatch.
 
@@ -61,7 +61,7 @@ def digest_configuration(
     )
 
 
-def _optional_attributes(line: PoolLine) -> tuple[str, ...]:
+def _optional_attributes(line: PoolLicenseLine) -> tuple[str, ...]:
     """Return a line's optional attributes, or nothing if unset, to match older digests."""
     values = line.shared_by is not None, line.shared_by, line.suite, line.vendor_string
     return (repr(values),) if any(values) else ()

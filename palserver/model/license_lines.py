@@ -26,7 +26,7 @@ DEFAULT_SORT = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PoolLine:
+class PoolLicenseLine:
     """The seats that one FEATURE or INCREMENT line contributes to a pool.
 
     Attributes:
@@ -72,11 +72,11 @@ class PoolLine:
 class SeatSpan(NamedTuple):
     """A license line and its range of seat indexes in the pool."""
 
-    line: PoolLine
+    line: PoolLicenseLine
     seats: range
 
 
-def all_spans(lines: Iterable[PoolLine]) -> list[SeatSpan]:
+def all_spans(lines: Iterable[PoolLicenseLine]) -> list[SeatSpan]:
     """Assign consecutive seat indexes to a pool's lines."""
     spans = []
     first = 0
@@ -87,7 +87,7 @@ def all_spans(lines: Iterable[PoolLine]) -> list[SeatSpan]:
 
 
 def valid_spans(
-    lines: Iterable[PoolLine], wall_s: float, max_overdraft: int | None = None
+    lines: Iterable[PoolLicenseLine], wall_s: float, max_overdraft: int | None = None
 ) -> list[SeatSpan]:
     """Return the seat range of each license line that is valid at ``wall_s``.
 
@@ -160,12 +160,12 @@ def count_for_version(pool: Sequence[SeatSpan], version: str) -> int:
     return count_seats([span for span in pool if covers_version(span.line, version)], pool)
 
 
-def has_overlapping_orders(lines: Iterable[PoolLine]) -> bool:
+def has_overlapping_orders(lines: Iterable[PoolLicenseLine]) -> bool:
     """Whether any of these lines belong to overlapping orders."""
     return any(line.overlap_rank for line in lines)
 
 
-def describe_orders(lines: Iterable[PoolLine]) -> str:
+def describe_orders(lines: Iterable[PoolLicenseLine]) -> str:
     """List the lines, as in ``5 of version 1.0 and 2 of version 2.0 until 2030-12-31``."""
     return " and ".join(
         f"{line.seats}{' overdraft' * line.is_overdraft} of version {line.version}"
@@ -174,7 +174,7 @@ def describe_orders(lines: Iterable[PoolLine]) -> str:
     )
 
 
-def describe_seats(lines: Sequence[PoolLine], wall_s: float) -> str:
+def describe_seats(lines: Sequence[PoolLicenseLine], wall_s: float) -> str:
     """Summarize a feature's licensed seats for display, as in ``3 seats (2 expired)``."""
     valid = count_seats(valid_spans(lines, wall_s))
     unusable = {
@@ -190,7 +190,7 @@ def describe_seats(lines: Sequence[PoolLine], wall_s: float) -> str:
     return text
 
 
-def lines_for_seats(spans: Iterable[SeatSpan], indexes: Sequence[int]) -> list[PoolLine]:
+def lines_for_seats(spans: Iterable[SeatSpan], indexes: Sequence[int]) -> list[PoolLicenseLine]:
     """Return the lines that provide any of these seats. ``indexes`` must be sorted."""
     return [
         line
@@ -205,7 +205,7 @@ def format_expiry_date(until_s: float) -> str:
 
 
 def summarize_pool(
-    lines: Sequence[PoolLine], wall_s: float, max_overdraft: int | None = None
+    lines: Sequence[PoolLicenseLine], wall_s: float, max_overdraft: int | None = None
 ) -> dict[str, object]:
     """Build a feature's license summary for the usage report: seats, versions and expiry.
 
@@ -232,7 +232,7 @@ def summarize_pool(
 
 
 def deny_if_unlicensed(
-    feature: str, lines: Sequence[PoolLine], version: str, wall_s: float
+    feature: str, lines: Sequence[PoolLicenseLine], version: str, wall_s: float
 ) -> ApiResponse | None:
     """Return an error response unless a currently valid license line covers this version."""
     covering = [line for line in lines if covers_version(line, version)]
@@ -257,6 +257,6 @@ def deny_if_unlicensed(
     return problem_response(error_type, detail, feature=feature)
 
 
-def covers_version(line: PoolLine, version: str) -> bool:
+def covers_version(line: PoolLicenseLine, version: str) -> bool:
     """Whether a line licenses this version. Always false for a malformed version."""
     return () < version_key(version) <= version_key(line.version)

@@ -23,7 +23,7 @@ MAX_LONG_POLLS = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MasterHint:
+class MasterRedirectInfo:
     """What a non-master server tells clients about the current master and the quorum."""
 
     master: Role | None
@@ -67,7 +67,7 @@ class LongPollRequest:
     received_at: float
     deadline: float
 
-    def can_redirect(self, hint: MasterHint) -> bool:
+    def can_redirect(self, hint: MasterRedirectInfo) -> bool:
         """Whether the known master is newer than the one that the client saw fail."""
         return hint.master is not None and hint.master_term > self.call.after_term
 
@@ -86,7 +86,7 @@ class LongPollQueue:
         self._last_master: tuple[Role | None, int] = (None, 0)
 
     def enqueue_or_reject(
-        self, call: ClientCall, hint: MasterHint, now: float
+        self, call: ClientCall, hint: MasterRedirectInfo, now: float
     ) -> ApiResponse | None:
         """Queue a request until a master is elected, and return None.
 
@@ -123,7 +123,7 @@ class LongPollQueue:
             self.discard(request.call.token)
         return requests
 
-    def pop_finished(self, hint: MasterHint, now: float) -> list[tuple[int, ApiResponse]]:
+    def pop_finished(self, hint: MasterRedirectInfo, now: float) -> list[tuple[int, ApiResponse]]:
         """Remove the waiting requests that can be redirected to a new master or have timed out.
 
         Returns each request's token and the response to send.

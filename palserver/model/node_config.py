@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from palclient.licenses.options.reader import OptionsFile
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_HEARTBEAT_INTERVAL_S
 
@@ -36,7 +36,7 @@ class NodeConfig:
     wall_epoch_s: float = 0.0
     clock_ahead_s: float = 0.0
     software: str = ""
-    lines: Mapping[str, tuple[PoolLine, ...]] = field(default_factory=dict)
+    lines: Mapping[str, tuple[PoolLicenseLine, ...]] = field(default_factory=dict)
     features_with_unused_lines: frozenset[str] = frozenset()
     options: OptionsFile | None = None
 

@@ -1,7 +1,7 @@
 """The running server, which processes requests in order, commits in batches, then responds.
 
     request -> ServerNode -> MasterRequestProcessor
-                   |            1. LicenseService decides, using the in-memory seat table
+                   |            1. LicenseRequestDispatcher decides, using the in-memory seat table
                    |            2. SeatStore.write commits a batch of decisions
                    |            3. responses are sent, if this server is still master
                    '-> if not master: redirect the client, or wait for an election

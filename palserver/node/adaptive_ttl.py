@@ -34,7 +34,7 @@ handshake: about 3.6 with ECDSA and X25519. The remainder covers attempts that t
 log = logging.getLogger("palserver")
 
 
-class AdaptiveTtl:
+class AdaptiveLeaseTtl:
     """Computes the lease TTL that the current number of TLS clients requires.
 
     If the TTL is ``fixed`` with ``--ttl``, this only warns.

@@ -35,7 +35,7 @@ from palserver.node.master import NOT_COMMITTED, ResponseFuture
 from palserver.node.monitors.change_warnings import ConfigChangeMonitor
 from palserver.node.monitors.config_files import ConfigFileMonitor
 from palserver.node.monitors.previous_servers import PreviousServerMonitor
-from palserver.node.monitors.reread_warnings import DenialRiskMonitor
+from palserver.node.monitors.reread_warnings import CheckoutDenialPredictor
 from palserver.node.node import ServerNode
 from palserver.state_dir.directory import check_state_dir_writable
 from palserver.state_dir.password import (
@@ -70,7 +70,7 @@ class AdminCommandHandler:
         self.file_monitor = ConfigFileMonitor(node, load)
         self.previous_servers = PreviousServerMonitor(node, server_history)
         self.change_warnings = ConfigChangeMonitor(node)
-        self._denial_risks = DenialRiskMonitor(node)
+        self._denial_risks = CheckoutDenialPredictor(node)
         self._publish_warnings()
         self._reread_lock = asyncio.Lock()
         self._password_lock = asyncio.Lock()

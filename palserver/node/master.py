@@ -17,11 +17,11 @@ from http import HTTPStatus
 from typing import Any
 
 from palserver import clock
-from palserver.events.causes import DenialExplainer
+from palserver.events.causes import CheckoutDenialExplainer
 from palserver.history.recorder import Change
 from palserver.licensing.decision import RequestDecision
 from palserver.licensing.rules.option_rules import build_option_rules
-from palserver.licensing.service import LicenseService
+from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.sharing import get_feature
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
@@ -104,7 +104,7 @@ class MasterRequestProcessor:
         self._expiry_deadline = timing.NEVER
         self._table.set_features(config.features)
         self._table.advance_fencing_token(first_fencing_token(term.number))
-        self._denial_explainer = DenialExplainer(self._table)
+        self._denial_explainer = CheckoutDenialExplainer(self._table)
         self.service = self._create_service(config)
 
     @property
@@ -266,10 +266,10 @@ class MasterRequestProcessor:
             return not self._table.first_seat(request.id)
         return isinstance(request, Return)
 
-    def _create_service(self, config: NodeConfig) -> LicenseService:
+    def _create_service(self, config: NodeConfig) -> LicenseRequestDispatcher:
         """Create the license service, remembering the clock offset to detect later clock jumps."""
         self._service_clock_offset_s = config.safe_epoch_s
-        return LicenseService(
+        return LicenseRequestDispatcher(
             config,
             self._table,
             self,

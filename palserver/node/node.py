@@ -32,14 +32,14 @@ from palserver.model.alerts import Alert, ServerHealth, has_valid_line
 from palserver.model.clock_trust import CLOCK_JUMP_THRESHOLD_S, ClockJumpMonitor
 from palserver.model.digests import digest_configuration, digests_by_part
 from palserver.model.license_lines import describe_seats
-from palserver.model.long_poll import LongPollQueue, MasterHint
+from palserver.model.long_poll import LongPollQueue, MasterRedirectInfo
 from palserver.model.matched_text import LOG_MASTER
 from palserver.model.problems import ApiResponse, format_utc
 from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.model.seats import SeatRecord
 from palserver.model.timing import HOUR_S, LONG_AGO
 from palserver.node import plaintext_clients
-from palserver.node.adaptive_ttl import AdaptiveTtl
+from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
 from palserver.node.configuration import build_node_config, build_request_guard, with_clock_state
 from palserver.node.master import MasterRequestProcessor, ResponseFuture
 from palserver.state_dir.clock_file import read_saved_clock, write_saved_clock
@@ -100,7 +100,7 @@ class ServerNode:
         self.events = EventLog(settings.state_dir)
         self.denial_counts: Counter[tuple[str, str]] = Counter()
         self._denial_aggregator = DenialAggregator()
-        self.adaptive_ttl = AdaptiveTtl(fixed=settings.ttl is not None)
+        self.adaptive_ttl = AdaptiveLeaseTtl(fixed=settings.ttl is not None)
         self.plaintext_clients = plaintext_clients.PlaintextClientTracker()
         self.addresses: Sequence[str] = ()
         self.alerts_by_source: dict[str, Sequence[Alert]] = {}
@@ -159,7 +159,7 @@ class ServerNode:
     def _update_active_license_lines(self) -> None:
         """Switch to the license lines that apply now, such as a renewal in another file."""
         files = self.files.as_of(self.license_time_s())
-        if files.has_same_license_lines(self.files):
+        if files.has_same_license(self.files):
             self.files = files
         else:
             log.info("The active license lines have changed.")
@@ -306,11 +306,11 @@ class ServerNode:
         self._long_polls.discard(token)
         del self._long_poll_futures[token]
 
-    def _master_hint(self) -> MasterHint:
+    def _master_hint(self) -> MasterRedirectInfo:
         """Describe the current master and quorum, so that clients know where and when to retry."""
         view = self.store.view()
         remote_master = None if view.master is self.files.role else view.master
-        return MasterHint(
+        return MasterRedirectInfo(
             master=remote_master,
             master_term=view.term,
             # A suspended standalone server reports no quorum, since no peer can take over.

@@ -35,9 +35,9 @@ class SqliteStore:
 
     def __init__(self, state_dir: Path) -> None:
         self.on_change: Callable[[], None] = lambda: None
-        self._file = SeatDatabase(state_dir)
+        self._database = SeatDatabase(state_dir)
         self._view = ClusterView(
-            cluster=self._file.cluster, term=self._file.term, master=Role.PRIMARY
+            cluster=self._database.cluster, term=self._database.term, master=Role.PRIMARY
         )
         self._is_master = False
         self._retry_timer: asyncio.TimerHandle | None = None
@@ -48,7 +48,7 @@ class SqliteStore:
             # This server was master before. Its write counter restarts at 1, so it needs a new
             # election term, or the stored records would be mistaken for writes still in flight.
             self._begin_term()
-        table = SeatTable(features, self._file.records(), now=clock.elapsed_s())
+        table = SeatTable(features, self._database.records(), now=clock.elapsed_s())
         self._is_master = True
         return MasterTerm(
             number=self._view.term, table=table, is_read_only=self._retry_timer is not None
@@ -57,12 +57,12 @@ class SqliteStore:
     async def write(self, records: Sequence[Record]) -> None:
         """Persist records. On failure, alert the administrator and poll the disk for recovery."""
         try:
-            self._file.write(records)
+            self._database.write(records)
         except sqlite3.Error as error:
             self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
             self._retry_later()
             raise StoreError(
-                f"Cannot write {self._file.path}: {error}.",
+                f"Cannot write {self._database.path}: {error}.",
                 advice="Free up disk space, or check the disk for errors. Checkouts will then"
                 " resume automatically.",
             ) from error
@@ -79,7 +79,7 @@ class SqliteStore:
         """See `SeatStore`."""
         if self._retry_timer is not None:
             self._retry_timer.cancel()
-        self._file.close()
+        self._database.close()
 
     def _retry_later(self) -> None:
         self._retry_timer = asyncio.get_running_loop().call_later(
@@ -89,18 +89,18 @@ class SqliteStore:
     def _try_new_term(self) -> None:
         """Probe the disk by storing a new term, and leave read-only mode if that succeeds."""
         if self._begin_term():
-            log.info("%s is writable again.", self._file.path)
+            log.info("%s is writable again.", self._database.path)
             self._is_master = False
             self.on_change()
 
     def _begin_term(self) -> bool:
         """Persist a new term number. On failure, alert, schedule a retry and return False."""
         try:
-            self._file.begin_term()
+            self._database.begin_term()
         except sqlite3.Error:
             self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
             self._retry_later()
             return False
-        self._view = replace(self._view, term=self._file.term, alerts=())
+        self._view = replace(self._view, term=self._database.term, alerts=())
         self._retry_timer = None
         return True

@@ -34,7 +34,7 @@ from palserver.triad.etcd.gateway import cancel_and_wait
 from palserver.triad.health_exchange import publish_local_health, read_peer_health
 from palserver.triad.history.collector import HistoryCollector
 from palserver.triad.monitoring.alerts import describe_missing_server
-from palserver.triad.prefix import KeyPrefixFinder
+from palserver.triad.prefix import EtcdPrefixResolver
 from palserver.triad.replication.migration import migrate_to_triad, open_local_copy
 from palserver.triad.store import EtcdStore
 
@@ -67,7 +67,7 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
     store.etcd_health.is_managed = bool(settings.with_etcd)
     if not settings.etcd_prefix:
         vendors = configuration.list_vendors(files)
-        store.prefix_finder = KeyPrefixFinder(
+        store.prefix_finder = EtcdPrefixResolver(
             etcd, settings.state_dir, vendors, store.local.servers
         )
     return store

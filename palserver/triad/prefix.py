@@ -52,7 +52,7 @@ class PrefixMatchScore(NamedTuple):
     term: int = 0
 
 
-class KeyPrefixFinder:
+class EtcdPrefixResolver:
     """Discovers the triad's etcd key prefix, and persists it in ``prefix.json``.
 
     The coroutines raise EtcdError.

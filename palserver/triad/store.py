@@ -46,7 +46,7 @@ from palserver.triad.monitoring.alerts import (
 from palserver.triad.monitoring.clock_exchange import PeerClockExchange
 from palserver.triad.monitoring.rollback import SnapshotRollbackDetector
 from palserver.triad.monitoring.startup import StartupGracePeriod
-from palserver.triad.prefix import KeyPrefixFinder
+from palserver.triad.prefix import EtcdPrefixResolver
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica
@@ -96,7 +96,7 @@ class EtcdStore:
         self.session = EtcdSession(etcd)
         self.prober = MissingServerProber()
         self.clock_exchange = PeerClockExchange(etcd, self.session)
-        self.prefix_finder: KeyPrefixFinder | None = None
+        self.prefix_finder: EtcdPrefixResolver | None = None
         self.server_names: dict[str, str] = {}
         self._local_copy = local_copy
         self.etcd_health = EtcdHealthMonitor(etcd)
@@ -287,7 +287,7 @@ class EtcdStore:
         if not self.etcd_health.is_full:
             await self.clock_exchange.publish_if_due(self.local.server)
 
-    async def _update_key_prefix(self, finder: KeyPrefixFinder) -> None:
+    async def _update_key_prefix(self, finder: EtcdPrefixResolver) -> None:
         """Switch to a different etcd key prefix if the peers turn out to be using it."""
         await finder.save_if_confirmed(self.cluster)
         prefix = await finder.find(self.local, self._replica.lineage.meta.cluster)
@@ -558,6 +558,6 @@ class EtcdStore:
         if self.etcd_health.may_be_starting:
             warnings += problems
         # A peer that is running with a single-server license needs attention immediately.
-        if not self.prober.serving_standalone and not self.prober.blocked_standalone:
+        if not self.prober.serving_standalone and not self.prober.suspended_standalone:
             warnings += missing_server_alerts(cluster, self.server_names, self.prober)
         return tuple(warnings)

@@ -21,7 +21,7 @@ Limiting them separately keeps a flood from one address from blocking the others
 """
 
 
-class AcceptQueue:
+class TlsAcceptQueue:
     """Passes accepted sockets to ``admit`` as handshake slots become available.
 
     Call `release_slot` once an admitted connection is no longer waiting for its handshake.

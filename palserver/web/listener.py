@@ -24,10 +24,10 @@ from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.node.node import ServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web import connections, handshakes
-from palserver.web.accept_queue import AcceptQueue
+from palserver.web.accept_queue import TlsAcceptQueue
 from palserver.web.app import create_app
 from palserver.web.connections import ClientConnection
-from palserver.web.reconnect_estimate import ReconnectEstimator
+from palserver.web.reconnect_estimate import ReconnectTimeEstimator
 from palserver.web.scheduler import RequestScheduler
 
 DEFAULT_MAX_SOCKETS = 100_000
@@ -102,9 +102,9 @@ class WebServer:
         self._open_tasks: dict[ClientConnection, asyncio.Task[None]] = {}
         self._accept_tasks: list[asyncio.Task[None]] = []
         self._has_warned_full = False
-        self._reconnect_estimator = ReconnectEstimator()
+        self._reconnect_estimator = ReconnectTimeEstimator()
         # TLS sockets queue for a handshake slot. The dict maps slot holders to their addresses.
-        self._accept_queue = AcceptQueue(self._admit)
+        self._accept_queue = TlsAcceptQueue(self._admit)
         self._handshake_slots: dict[ClientConnection, str] = {}
         self.scheduler = RequestScheduler(node.is_store_lagging, node.store_cpu_cost_s)
         self.state = ServerState()

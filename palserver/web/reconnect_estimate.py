@@ -22,7 +22,7 @@ HANDSHAKE_FLIGHTS = 2
 """How many steps each side takes in a handshake."""
 
 
-class ReconnectEstimator:
+class ReconnectTimeEstimator:
     """Estimates how long all clients need to reconnect over TLS."""
 
     def __init__(self) -> None:

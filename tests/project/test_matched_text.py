@@ -11,7 +11,7 @@ from palclient.cli import main
 from palclient.cli.lmstat import format_report
 from palclient.core import error_messages
 from palserver.model import matched_text
-from palserver.model.long_poll import MasterHint
+from palserver.model.long_poll import MasterRedirectInfo
 from palserver.model.problems import PROBLEMS
 from palserver.model.roles import Role
 from palserver.node.master import READ_ONLY
@@ -65,7 +65,7 @@ def test_the_client_recognizes_the_servers_refusals():
     assert error_messages.CANNOT_STORE in READ_ONLY.body["detail"]
     texts = [PROBLEMS[name].title for name in ("no-quorum", "electing")]
     for quorum, master in ((False, None), (True, None), (True, Role.PRIMARY)):
-        hint = MasterHint(quorum=quorum, master=master, master_term=1, retry_s=1)
+        hint = MasterRedirectInfo(quorum=quorum, master=master, master_term=1, retry_s=1)
         texts.append(hint.no_master_response().body["detail"])
     assert not [text for text in texts if error_messages.has_specific_cause(text)]
 

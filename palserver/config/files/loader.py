@@ -72,7 +72,7 @@ from palserver.model.alerts import (
     has_valid_line,
     license_alerts,
 )
-from palserver.model.license_lines import PoolLine, all_spans, count_seats
+from palserver.model.license_lines import PoolLicenseLine, all_spans, count_seats
 from palserver.model.roles import Role
 from palserver.model.timing import NEVER
 from palserver.wire.guard import ResponseSigner
@@ -134,7 +134,7 @@ class LoadedFiles:
     single_ip_version_rules: Mapping[Family, Sequence[int]]
     role: Role
     server: ServerLine
-    lines: Mapping[str, tuple[PoolLine, ...]]
+    lines: Mapping[str, tuple[PoolLicenseLine, ...]]
     features: Mapping[str, int]
     signer: ResponseSigner | None
     tls: ssl.SSLContext | None
@@ -197,7 +197,7 @@ class LoadedFiles:
         valid = [name for name, pool in self.lines.items() if has_valid_line({name: pool}, wall_s)]
         return bool(valid) and all(feature in self.locked_out_features for feature in valid)
 
-    def has_same_license_lines(self, other: LoadedFiles) -> bool:
+    def has_same_license(self, other: LoadedFiles) -> bool:
         """Return whether switching to ``other`` would leave the license unchanged.
 
         All three forms of the license must match: the one served, the one that cluster peers

@@ -111,7 +111,7 @@ class ServerHistory:
             former=dict(most_recent),
             only_as_triad=tuple(name for name in self.only_as_triad if name not in peer_addresses),
             own_addresses=(*old_addresses, local.address)[-MAX_LOCAL_ADDRESSES:],
-        ).with_awaited(dropped)
+        ).with_servers_to_wait_for(dropped)
 
     def _find_dropped_addresses(
         self, local: ServerIdentity, peers: Sequence[ServerIdentity]
@@ -134,7 +134,7 @@ class ServerHistory:
             dropped.append(old_local.address)
         return dropped
 
-    def with_awaited(self, addresses: Collection[str]) -> ServerHistory:
+    def with_servers_to_wait_for(self, addresses: Collection[str]) -> ServerHistory:
         """Return a copy in which this server also waits for these previous servers to stop."""
         awaited = self.awaited.union(addresses).intersection(self.former)
         dismissed = self.dismissed.intersection(self.former) - awaited
@@ -218,7 +218,9 @@ def read_server_history(
         return ServerHistory()
     if not history.former:
         return history
-    return _restore_wait_list(state_dir, history) or history.with_awaited(infer_awaited(history))
+    return _restore_wait_list(state_dir, history) or history.with_servers_to_wait_for(
+        infer_awaited(history)
+    )
 
 
 def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory | None:
@@ -232,7 +234,9 @@ def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory
         is_up_to_date = saved["former"] == history.former
         if is_up_to_date:
             dismissed_warnings = frozenset(saved["dismissed"])
-            return replace(history, dismissed=dismissed_warnings).with_awaited(saved["awaited"])
+            return replace(history, dismissed=dismissed_warnings).with_servers_to_wait_for(
+                saved["awaited"]
+            )
     return None
 
 

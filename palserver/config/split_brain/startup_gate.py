@@ -237,7 +237,7 @@ class StartupGate:
         old_peers = self._find_old_peers_during_boot(local, running, now)
         if any(peer.is_master for peer in old_peers):
             # The old cluster is still active, even if it was unreachable at first. Resume waiting.
-            history = history.with_awaited(self._awaited_at_start)
+            history = history.with_servers_to_wait_for(self._awaited_at_start)
         self.previous_servers = classify_previous_servers(local, history, responses)
         rejoined = [server.address for server in self.previous_servers.rejoined]
         history = history.without_servers(rejoined)

@@ -31,7 +31,7 @@ from palserver.licensing.rules.borrowing import (
     compute_borrow_expiry,
     is_same_user_and_host,
 )
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.tracking.queue import QUEUED_PREFIX, CheckoutWaitQueue
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.licensing.tracking.sharing import (
@@ -45,7 +45,7 @@ from palserver.licensing.tracking.sharing import (
 from palserver.model import timing
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import (
-    PoolLine,
+    PoolLicenseLine,
     SeatSpan,
     count_seats,
     covers_version,
@@ -100,7 +100,7 @@ class SeatAllocator:
     """
 
     config: NodeConfig
-    rules: OptionRules | None
+    rules: OptionsFileRuleIndex | None
     table: SeatTable
     counts: HeldSeatCounts | None
     queue: CheckoutWaitQueue
@@ -473,7 +473,7 @@ class SeatAllocator:
         )
 
     def _filter_spans_for_group(
-        self, spans: list[SeatSpan], current_lines: list[PoolLine], members: list[SeatRecord]
+        self, spans: list[SeatSpan], current_lines: list[PoolLicenseLine], members: list[SeatRecord]
     ) -> list[SeatSpan]:
         """Return the seat ranges that a sharing group can move to without affecting its members.
 
@@ -483,7 +483,7 @@ class SeatAllocator:
         grants = map(require_grant, members)
         suite_grants = [grant for grant in grants if grant.id.startswith(SUITE_PREFIX)]
 
-        def is_compatible(target: PoolLine) -> bool:
+        def is_compatible(target: PoolLicenseLine) -> bool:
             if any(line.vendor_string != target.vendor_string for line in current_lines):
                 return False
             return all(

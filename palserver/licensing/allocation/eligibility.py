@@ -8,22 +8,22 @@ from __future__ import annotations
 
 from palserver.licensing.allocation.seat_selector import sort_by_preference
 from palserver.licensing.rules.borrowing import check_borrow_allowed
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.model import license_lines
-from palserver.model.license_lines import PoolLine, SeatSpan, count_seats
+from palserver.model.license_lines import PoolLicenseLine, SeatSpan, count_seats
 from palserver.model.limits import MAX_SEATS_PER_CHECKOUT
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
 
-_PLACEHOLDER_LINE = PoolLine(version="0", seats=0)
+_PLACEHOLDER_LINE = PoolLicenseLine(version="0", seats=0)
 """Used for a pool that has a seat count but no license file, as in the fake triad."""
 
 _SEE_LOG = "See the server's log for details."
 
 
 def licensed_spans(
-    feature: str, config: NodeConfig, rules: OptionRules | None, wall_s: float
+    feature: str, config: NodeConfig, rules: OptionsFileRuleIndex | None, wall_s: float
 ) -> list[SeatSpan]:
     """Return the seat ranges of a feature's license lines that are valid at ``wall_s``."""
     lines = config.lines.get(feature)
@@ -33,7 +33,7 @@ def licensed_spans(
 
 
 def find_eligible_seats(
-    request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
+    request: Checkout, config: NodeConfig, rules: OptionsFileRuleIndex | None, wall_s: float
 ) -> dict[str, list[SeatSpan]] | ApiResponse:
     """Return the seat ranges that a checkout could use at Unix time ``wall_s`` if all were free.
 
@@ -96,7 +96,7 @@ def _check_dates_and_version(
     return ApiResponse(status=error.status, body={**error.body, "detail": detail})
 
 
-def _is_usable(line: PoolLine, request: Checkout) -> bool:
+def _is_usable(line: PoolLicenseLine, request: Checkout) -> bool:
     """Whether a license line covers the requested version and, if needed, allows borrowing."""
     return license_lines.covers_version(line, request.version) and (
         line.max_borrow_s > 0 or not request.for_s

@@ -28,7 +28,7 @@ from palserver.licensing.tracking.sharing import (
 )
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import (
-    PoolLine,
+    PoolLicenseLine,
     SeatSpan,
     covers_version,
     has_overlapping_orders,
@@ -77,7 +77,7 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
     ...     "expiring": {"version": "1.0", "until_s": 86400},
     ...     "sort=1": {"version": "3.0", "sort": 1},
     ... }
-    >>> spans = all_spans(PoolLine(source=name, seats=5, **terms[name]) for name in terms)
+    >>> spans = all_spans(PoolLicenseLine(source=name, seats=5, **terms[name]) for name in terms)
     >>> lease = Checkout(id="a", feature="DRAW", version="1.0", count=1, holder={})
     >>> [span.line.source for span in sort_by_preference(spans, lease, wall_s=0)]
     ['sort=1', 'expiring', 'permanent', 'borrowable', 'newer', 'overdraft']
@@ -117,7 +117,7 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
     return sorted(spans, key=rank)
 
 
-def borrow_shortfall_s(line: PoolLine, request: Checkout, wall_s: float) -> float:
+def borrow_shortfall_s(line: PoolLicenseLine, request: Checkout, wall_s: float) -> float:
     """Return how much of the requested borrow period a license line cannot cover, in seconds.
 
     A 72-hour request is 48 hours short on a line that has ``BORROW=24`` or expires in 24 hours.
@@ -126,10 +126,10 @@ def borrow_shortfall_s(line: PoolLine, request: Checkout, wall_s: float) -> floa
 
 
 def line_covers_grant(
-    line: PoolLine,
+    line: PoolLicenseLine,
     grant: SeatGrant,
     table: SeatTable,
-    lines_by_feature: Mapping[str, Sequence[PoolLine]],
+    lines_by_feature: Mapping[str, Sequence[PoolLicenseLine]],
 ) -> bool:
     """Whether a license line covers the software version that the holder of ``grant`` runs.
 
@@ -182,7 +182,7 @@ class SeatSelector:
 
     table: SeatTable
     groups: SharingGroupIndex
-    lines: Mapping[str, Sequence[PoolLine]]
+    lines: Mapping[str, Sequence[PoolLicenseLine]]
     feature: str
     holder: Mapping[str, object] | None
     licensed: Sequence[SeatSpan]
@@ -413,7 +413,7 @@ class SeatSelector:
             yield [SeatRelocation(seat, freed_seat.index), *onward_moves]
 
     def _iter_relocatable_seats(
-        self, spans: Sequence[SeatSpan], target: PoolLine, vacated: Collection[int]
+        self, spans: Sequence[SeatSpan], target: PoolLicenseLine, vacated: Collection[int]
     ) -> Iterator[SeatRecord]:
         """Yield the held seats in ``spans`` whose holders can move to the license line ``target``.
 
@@ -435,7 +435,11 @@ class SeatSelector:
                     yield seat
 
     def _can_relocate(
-        self, seat: SeatRecord, line: PoolLine, target: PoolLine, vacated: Collection[int]
+        self,
+        seat: SeatRecord,
+        line: PoolLicenseLine,
+        target: PoolLicenseLine,
+        vacated: Collection[int],
     ) -> bool:
         """Whether the holder of ``seat`` can move from its license ``line`` to ``target``.
 
@@ -471,7 +475,9 @@ class SeatSelector:
                 return True
         return target.until_s >= min(needed_until, line.until_s)
 
-    def _can_host_grant(self, line: PoolLine, grant: SeatGrant, *, allow_suites: bool) -> bool:
+    def _can_host_grant(
+        self, line: PoolLicenseLine, grant: SeatGrant, *, allow_suites: bool
+    ) -> bool:
         """Whether a checkout's ``grant`` would remain valid if moved to a seat on license ``line``.
 
         The line must cover its version, allow borrowing if it is borrowed, and belong to the same
@@ -486,11 +492,11 @@ class SeatSelector:
         involves_suite = line.suite or grant.id.startswith(SUITE_PREFIX)
         return allow_suites or not involves_suite
 
-    def _covers_grant(self, line: PoolLine, grant: SeatGrant) -> bool:
+    def _covers_grant(self, line: PoolLicenseLine, grant: SeatGrant) -> bool:
         return line_covers_grant(line, grant, self.table, self.lines)
 
     def _can_rename_group(
-        self, owner: SeatGrant, target: PoolLine, vacated: Collection[int]
+        self, owner: SeatGrant, target: PoolLicenseLine, vacated: Collection[int]
     ) -> bool:
         """Whether a seat-sharing group can safely take the name it would have on line ``target``.
 
@@ -512,7 +518,7 @@ class SeatSelector:
         return self._is_group_name_available(new_name, owner, target, vacated)
 
     def _is_group_name_available(
-        self, new_name: str, owner: SeatGrant, target: PoolLine, vacated: Collection[int]
+        self, new_name: str, owner: SeatGrant, target: PoolLicenseLine, vacated: Collection[int]
     ) -> bool:
         """Whether ``owner`` can use a sharing group name without colliding with another group.
 

@@ -15,7 +15,7 @@ from palclient.licenses.versions import version_key
 from palserver.licensing.allocation.allocator import SeatAllocation
 from palserver.licensing.allocation.seat_selector import SeatRelocation
 from palserver.licensing.rules.borrowing import compute_borrow_expiry
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.tracking.lingering import LINGER_PREFIX, lingering_grant
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.licensing.tracking.removal import REMOVED_PREFIX
@@ -28,7 +28,12 @@ from palserver.licensing.tracking.sharing import (
 )
 from palserver.licensing.usage_log import UsageEvent, seat_event
 from palserver.model.fast_dataclass import fast_dataclass
-from palserver.model.license_lines import PoolLine, all_spans, covers_version, lines_for_seats
+from palserver.model.license_lines import (
+    PoolLicenseLine,
+    all_spans,
+    covers_version,
+    lines_for_seats,
+)
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import (
     RecordVersion,
@@ -52,7 +57,7 @@ class SeatWritePlanner:
     """
 
     config: NodeConfig
-    rules: OptionRules | None
+    rules: OptionsFileRuleIndex | None
     table: SeatTable
     groups: SharingGroupIndex
     version: RecordVersion
@@ -65,7 +70,7 @@ class SeatWritePlanner:
         *,
         store_license_expiry: bool,
         min_borrowed_until: float = 0.0,
-    ) -> tuple[list[SeatRecord], list[UsageEvent], PoolLine | None]:
+    ) -> tuple[list[SeatRecord], list[UsageEvent], PoolLicenseLine | None]:
         """Build the records and log events that grant a new checkout.
 
         Args:
@@ -304,7 +309,7 @@ class SeatWritePlanner:
                 events.append(event)
         return records, events
 
-    def find_license_line(self, seat: SeatRecord) -> PoolLine | None:
+    def find_license_line(self, seat: SeatRecord) -> PoolLicenseLine | None:
         """Return the license line of a checkout's seats; None if the pool has no license lines."""
         grant = require_grant(seat)
         owner = self.groups.owner(grant.group) if is_group_member(seat) else seat
@@ -314,7 +319,7 @@ class SeatWritePlanner:
 
     def _find_effective_line(
         self, feature: str, version: str, indexes: list[int]
-    ) -> PoolLine | None:
+    ) -> PoolLicenseLine | None:
         """Return the license line whose terms, such as the expiry date, apply to these seats.
 
         If the seats belong to several valid lines that cover ``version``, the one that expires

@@ -13,11 +13,11 @@ from palclient.licenses.options.addresses import ADDRESS_TYPES, Family, list_fam
 from palclient.licenses.options.lint import can_never_match
 from palclient.licenses.options.reader import OptionsFile
 from palserver.model.alerts import Alert, abbreviate_names
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 
 
 def find_single_family_rules(
-    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLine]]
+    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLicenseLine]]
 ) -> dict[Family, list[int]]:
     """Return the line numbers of the rules that cover only IPv4 or only IPv6, by family.
 

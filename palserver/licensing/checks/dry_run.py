@@ -1,6 +1,6 @@
 """Predict which current holders a new license or options file would deny.
 
-Each checkout is replayed against a separate `LicenseService` with the new files and an empty seat
+Each checkout is replayed against a separate `LicenseRequestDispatcher` with the new files and an empty seat
 table, so the dry run does not have to duplicate the licensing rules.
 """
 
@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from palserver.licensing.rules.option_rules import build_option_rules
-from palserver.licensing.service import LicenseService
+from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.sharing import SUITE_PREFIX, get_feature
 from palserver.model.node_config import NodeConfig
@@ -49,7 +49,7 @@ def preview_denials(
     log = _NullWriteLog()
     rules = build_option_rules(config.options, config.lines) if config.options else None
     config = replace(config, wall_epoch_s=wall_s)
-    service = LicenseService(config, table, log, failover_s=0.0, now=0.0, rules=rules)
+    service = LicenseRequestDispatcher(config, table, log, failover_s=0.0, now=0.0, rules=rules)
     denied = {}
     for seat in sorted(held, key=lambda seat: seat.seq):
         grant = require_grant(seat)

@@ -17,8 +17,8 @@ from math import prod
 from palclient.licenses.options.lint import can_never_match
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile
-from palserver.licensing.rules.option_rules import Holder, OptionRules, build_option_rules
-from palserver.model.license_lines import PoolLine, all_spans, count_seats
+from palserver.licensing.rules.option_rules import Holder, OptionsFileRuleIndex, build_option_rules
+from palserver.model.license_lines import PoolLicenseLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_KEY
 
 MAX_SAMPLE_CLIENTS = 200
@@ -39,7 +39,7 @@ _UNLISTED_CLIENTS = (
 
 
 def find_locked_out_features(
-    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLine]]
+    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLicenseLine]]
 ) -> dict[str, str]:
     """Map each feature that the options file denies to every client to an explanation.
 
@@ -69,7 +69,9 @@ def find_locked_out_features(
     return locked_out
 
 
-def _denies_everyone(rules: OptionRules, feature: str, seats: int, samples: list[Holder]) -> bool:
+def _denies_everyone(
+    rules: OptionsFileRuleIndex, feature: str, seats: int, samples: list[Holder]
+) -> bool:
     """Whether a catch-all EXCLUDE rule applies, or there are ``samples`` and all are denied."""
     if all(_is_excluded(rules, feature, client) for client in _UNLISTED_CLIENTS):
         return True
@@ -77,12 +79,12 @@ def _denies_everyone(rules: OptionRules, feature: str, seats: int, samples: list
     return bool(samples) and all(denials)
 
 
-def _is_excluded(rules: OptionRules, feature: str, client: Holder) -> bool:
+def _is_excluded(rules: OptionsFileRuleIndex, feature: str, client: Holder) -> bool:
     error = rules.check_access(feature, client)
     return error is not None and str(error.body["type"]).endswith(":excluded")
 
 
-def _explain_denial(rules: OptionRules, feature: str, seats: int, client: Holder) -> str:
+def _explain_denial(rules: OptionsFileRuleIndex, feature: str, seats: int, client: Holder) -> str:
     """Explain why the options file denies a client even when all seats are free, or return ""."""
     if error := rules.check_access(feature, client):
         return str(error.body["detail"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from palserver.licensing.rules.borrowing import borrow_limit_s, borrow_sharing_fields
 from palserver.licensing.term_state import MasterTermState
 from palserver.licensing.tracking.sharing import get_feature
-from palserver.model.license_lines import PoolLine, format_expiry_date
+from palserver.model.license_lines import PoolLicenseLine, format_expiry_date
 from palserver.model.problems import format_utc
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord, require_grant
@@ -18,7 +18,7 @@ def build_grant_body(
     state: MasterTermState,
     request: Checkout,
     seat: SeatRecord,
-    line: PoolLine | None,
+    line: PoolLicenseLine | None,
     *,
     waited_s: float,
     now: float,
@@ -42,7 +42,7 @@ def build_grant_body(
 
 
 def _build_lease_fields(
-    seat: SeatRecord, line: PoolLine | None, waited_s: float
+    seat: SeatRecord, line: PoolLicenseLine | None, waited_s: float
 ) -> dict[str, object]:
     """Return the JSON fields that describe a granted lease to the client."""
     grant = require_grant(seat)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Literal
 
-from palserver.licensing.rules.option_rules import OptionRules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.tracking.expiry import LeaseExpirySchedule
 from palserver.licensing.tracking.lingering import LINGER_PREFIX
 from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, QUEUED_PREFIX, CheckoutWaitQueue
@@ -64,7 +64,7 @@ class UsageReportBuilder:
     queue: CheckoutWaitQueue
     expiry_schedule: LeaseExpirySchedule
     counts: HeldSeatCounts | None
-    rules: OptionRules | None
+    rules: OptionsFileRuleIndex | None
     show_ids: bool = True
     entry_cache: EntryCache = field(default_factory=dict)
 

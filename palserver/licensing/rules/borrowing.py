@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from palserver.licensing.rules.option_rules import OptionRules
-from palserver.model.license_lines import PoolLine, covers_version
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
+from palserver.model.license_lines import PoolLicenseLine, covers_version
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
@@ -27,7 +27,7 @@ MAX_BORROW_S = 3650 * 24 * HOUR_S
 
 
 def check_borrow_allowed(
-    request: Checkout, config: NodeConfig, rules: OptionRules | None
+    request: Checkout, config: NodeConfig, rules: OptionsFileRuleIndex | None
 ) -> ApiResponse | None:
     """Return an error if the server, options file or license forbids this client to borrow."""
     feature = request.feature
@@ -48,7 +48,10 @@ def check_borrow_allowed(
 
 
 def compute_borrow_expiry(
-    request: Checkout, lines: Iterable[PoolLine], rules: OptionRules | None, wall_s: float
+    request: Checkout,
+    lines: Iterable[PoolLicenseLine],
+    rules: OptionsFileRuleIndex | None,
+    wall_s: float,
 ) -> float:
     """Return the Unix time at which seats borrowed at ``wall_s`` expire.
 
@@ -64,7 +67,7 @@ def compute_borrow_expiry(
 
 
 def borrow_limit_s(
-    request: Checkout, config: NodeConfig, rules: OptionRules | None, wall_s: float
+    request: Checkout, config: NodeConfig, rules: OptionsFileRuleIndex | None, wall_s: float
 ) -> float:
     """Return how many seconds this client could borrow the feature for, or 0 if it may not.
 
@@ -84,7 +87,7 @@ def borrow_limit_s(
 
 
 def borrow_sharing_fields(
-    request: Checkout, seat_line: PoolLine | None, config: NodeConfig
+    request: Checkout, seat_line: PoolLicenseLine | None, config: NodeConfig
 ) -> list[str] | None:
     """Return the fields (such as user and host) that must match to share a borrowed seat.
 
@@ -121,7 +124,7 @@ def is_same_user_and_host(request: Checkout, held: SeatGrant) -> bool:
 
 
 def check_borrow_lowwater(
-    request: Checkout, total: int, borrowed: int, rules: OptionRules
+    request: Checkout, total: int, borrowed: int, rules: OptionsFileRuleIndex
 ) -> ApiResponse | None:
     """Return an error if borrowing would leave too few seats for online use (BORROW_LOWWATER).
 

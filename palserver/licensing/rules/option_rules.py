@@ -18,7 +18,7 @@ from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matc
 from palclient.licenses.versions import version_key
 from palserver.licensing.rules.reservations import ReserveLines
 from palserver.model.addresses import normalize_ip_address
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import ADDRESS_KEY, Checkout
 from palserver.model.timing import HOUR_S
@@ -57,8 +57,8 @@ class HolderQuotas(NamedTuple):
 
 
 def build_option_rules(
-    options: OptionsFile, lines: Mapping[str, Sequence[PoolLine]]
-) -> OptionRules:
+    options: OptionsFile, lines: Mapping[str, Sequence[PoolLicenseLine]]
+) -> OptionsFileRuleIndex:
     """Index an options file's rules, resolving versions and packages against the license lines."""
     versions = {}
     packages = {}
@@ -69,10 +69,10 @@ def build_option_rules(
         # plain package's rules apply to each feature in it.
         packages[feature] = {line.package for line in pool if not line.suite}
         suites[feature] = {line.suite for line in pool if line.suite}
-    return OptionRules(options, versions, packages, suites)
+    return OptionsFileRuleIndex(options, versions, packages, suites)
 
 
-def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
+def _versions_for_rules(pool: Sequence[PoolLicenseLine]) -> set[str]:
     """Return the versions for which a rule with ``VERSION=`` takes effect on this pool.
 
     Such a rule applies to the whole pool. Non-preferred overlapping orders are omitted, so that a
@@ -82,7 +82,7 @@ def _versions_for_rules(pool: Sequence[PoolLine]) -> set[str]:
     return preferred_versions or {line.version for line in pool}
 
 
-class OptionRules:
+class OptionsFileRuleIndex:
     """Looks up the options file rules that apply to a feature and a holder.
 
     Args:

@@ -23,7 +23,7 @@ from palclient.licenses.file.packages import (
 from palclient.licenses.overlapping_orders import map_overlapping_orders
 from palclient.text.lexical import is_number
 from palserver.licensing.rules.borrowing import DEFAULT_BORROW_S
-from palserver.model.license_lines import DEFAULT_SORT, PoolLine
+from palserver.model.license_lines import DEFAULT_SORT, PoolLicenseLine
 from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
 
 _DUP_GROUP_FIELDS = {"U": "user", "H": "host", "D": "display"}
@@ -31,7 +31,7 @@ _DUP_GROUP_FIELDS = {"U": "user", "H": "host", "D": "display"}
 
 def build_pool_lines(
     license_file: LicenseFile, *, strict: bool = True
-) -> dict[str, tuple[PoolLine, ...]]:
+) -> dict[str, tuple[PoolLicenseLine, ...]]:
     """Return each feature's license lines, in the order in which their seats are numbered.
 
     Regular seats come first, then overdraft seats, then non-preferred overlapping orders, so that
@@ -47,9 +47,9 @@ def build_pool_lines(
         if is_suite[package.line]
     }
     vendors = dict.fromkeys(vendor.name for vendor in license_file.vendors)
-    pools: dict[str, list[PoolLine]] = {}
+    pools: dict[str, list[PoolLicenseLine]] = {}
     # Parse a package's line only once for all of its components.
-    parsed: dict[tuple[int, bool], PoolLine] = {}
+    parsed: dict[tuple[int, bool], PoolLicenseLine] = {}
     for entitlement in iter_entitlements(license_file):
         line_number = entitlement.line.line
         if line_number in ignored:
@@ -109,8 +109,8 @@ def _format_location(license_file: LicenseFile, line_number: int, *, strict: boo
 
 def _parse_license_line(
     entitlement: FeatureEntitlement, source: str, daemon: str, *, is_suite: bool
-) -> PoolLine:
-    """Parse the dates and keywords of a FEATURE or INCREMENT line into a `PoolLine`."""
+) -> PoolLicenseLine:
+    """Parse the dates and keywords of a FEATURE or INCREMENT line into a `PoolLicenseLine`."""
     line = entitlement.line
     start = parse_date(line.attribute("START") or "")
     sort = line.attribute("sort") or ""
@@ -118,7 +118,7 @@ def _parse_license_line(
     # A suite (a product bundle) can have a different seat-sharing rule than its components.
     suite_dup_group = line.attribute("SUITE_DUP_GROUP") if is_suite and not is_component else None
     dup_group = suite_dup_group or line.attribute("DUP_GROUP") or "NONE"
-    return PoolLine(
+    return PoolLicenseLine(
         version=entitlement.version,
         seats=entitlement.count,
         from_s=_midnight_s(start) if start else LONG_AGO,

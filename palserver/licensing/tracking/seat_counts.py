@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable
 
-from palserver.licensing.rules.option_rules import Holder, MaxSeatLimit, OptionRules
+from palserver.licensing.rules.option_rules import Holder, MaxSeatLimit, OptionsFileRuleIndex
 from palserver.licensing.rules.reservations import ReservationCounter
 from palserver.licensing.tracking.lingering import LingeringSeatIndex, is_lingering
 from palserver.model.seats import Record, SeatRecord, SeatTable
@@ -20,7 +20,7 @@ COUNT_BATCH_SIZE = 200
 class HeldSeatCounts:
     """Counts the held seats for each MAX, RESERVE and LINGER rule in the options file."""
 
-    def __init__(self, rules: OptionRules, table: SeatTable) -> None:
+    def __init__(self, rules: OptionsFileRuleIndex, table: SeatTable) -> None:
         """Start counting the table's held seats per MAX, RESERVE and LINGER rule.
 
         Counting is batched to keep the server responsive. Call `count_next_batch` until
@@ -28,7 +28,9 @@ class HeldSeatCounts:
         """
         self.rules = rules
         self._table = table
-        self._limited = Counter[tuple[str, MaxSeatLimit]]()  # Held seats per feature and quota.
+        self._held_by_quota = Counter[
+            tuple[str, MaxSeatLimit]
+        ]()  # Held seats per feature and quota.
         self._reservations: dict[str, ReservationCounter] = {}
         self._lingering = LingeringSeatIndex()
         # If a seat changes before it is counted, `update` finds its old record here and knows not
@@ -65,7 +67,7 @@ class HeldSeatCounts:
         Seats that linger (stay reserved after check-in) for ``requester`` are excluded, because its
         new checkout would reuse them.
         """
-        held = self._limited[feature, limit]
+        held = self._held_by_quota[feature, limit]
         for index in self.lingering_seats(feature, requester):
             seat = self._table.get_seat(feature, index)
             if seat and seat.grant:
@@ -99,8 +101,8 @@ class HeldSeatCounts:
             quotas = self.rules.get_quotas(feature, client)
             self.reservations(feature).add(quotas.reserve_lines, delta)
             for limit in quotas.limits:
-                self._limited[feature, limit] += delta
-                if not self._limited[feature, limit]:
-                    del self._limited[feature, limit]
+                self._held_by_quota[feature, limit] += delta
+                if not self._held_by_quota[feature, limit]:
+                    del self._held_by_quota[feature, limit]
         if is_lingering(grant):
             self._lingering.toggle(feature, client, seat.index)

@@ -25,7 +25,7 @@ from hashlib import sha256
 from palclient.licenses.options.names import qualify_display
 from palclient.licenses.versions import version_key
 from palserver.licensing.tracking.lingering import is_lingering
-from palserver.model.license_lines import PoolLine, covers_version
+from palserver.model.license_lines import PoolLicenseLine, covers_version
 from palserver.model.occupancy import SeatRequirement
 from palserver.model.seats import (
     GROUP_DIGITS,
@@ -53,7 +53,7 @@ Each needs a new record, and all of a decision's records must fit in one write.
 """
 
 
-def group_name(feature: str, line: PoolLine, holder: Mapping[str, object]) -> str:
+def group_name(feature: str, line: PoolLicenseLine, holder: Mapping[str, object]) -> str:
     """Return the name of a holder's seat-sharing group, or "" if the line forbids sharing.
 
     The name is a hash that is equal for all checkouts that may share a seat, such as those of one
@@ -68,7 +68,7 @@ def group_name(feature: str, line: PoolLine, holder: Mapping[str, object]) -> st
 
 
 def group_name_after_relocation(
-    feature: str, grant: SeatGrant, target: PoolLine, pool: Iterable[PoolLine]
+    feature: str, grant: SeatGrant, target: PoolLicenseLine, pool: Iterable[PoolLicenseLine]
 ) -> str:
     """Return the name of a lease's seat-sharing group after it moves to license line ``target``.
 
@@ -185,8 +185,8 @@ class SharingGroupIndex:
     def find_joinable_owners(
         self,
         feature: str,
-        line: PoolLine,
-        pool: Iterable[PoolLine],
+        line: PoolLicenseLine,
+        pool: Iterable[PoolLicenseLine],
         holder: Mapping[str, object],
     ) -> list[SeatRecord]:
         """Find the groups whose seats ``holder`` may share, and return their owners' records.

@@ -30,7 +30,7 @@ Signers = Mapping[str, Sequence[str]]
 """The public keys that signed each feature's lines, as in `ConfigSummary`."""
 
 
-class DenialRiskMonitor:
+class CheckoutDenialPredictor:
     """Warns about current holders who would now be denied, and about changed publisher keys.
 
     Confirmed keys are saved in ``signers.json`` and affected checkouts in ``denied.json``, so that

@@ -171,7 +171,7 @@ def _add_inferred_servers(
         history,
         former={**dict.fromkeys(previous, wall_s), **history.former},
         only_as_triad=tuple(address for address in previous if address not in predecessors),
-    ).with_awaited(predecessors)
+    ).with_servers_to_wait_for(predecessors)
 
 
 def _find_last_logged_address(log: str) -> set[str]:

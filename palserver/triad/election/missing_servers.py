@@ -61,7 +61,7 @@ class MissingServerProber:
         self.has_tls = False
         # The results of the last round of probes.
         self.serving_standalone: set[str] = set()
-        self.blocked_standalone: set[str] = set()  # Standalone, but not granting seats.
+        self.suspended_standalone: set[str] = set()  # Standalone, but not granting seats.
         self.unrelated: set[str] = set()  # A different license server responds at their address.
         # The standalone servers that block elections, including any that may be restarting.
         self.standalone_tracker = StandaloneServerTracker()
@@ -96,7 +96,7 @@ class MissingServerProber:
                     for port in ports:
                         group.create_task(probe_with_timeout(server, line, port))
         self.serving_standalone = set(results.serving_standalone)
-        self.blocked_standalone = results.blocked_standalone
+        self.suspended_standalone = results.blocked_standalone
         self.unrelated = results.unrelated
         self.standalone_tracker.update(results.serving_standalone, clock.elapsed_s())
         self.has_probed = True

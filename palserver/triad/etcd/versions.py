@@ -95,7 +95,7 @@ def check_compatible(local: str, peers: Mapping[str, ReportedVersions]) -> None:
     )
 
 
-def explain_ed25519(version_output: str) -> str:
+def explain_missing_ed25519_support(version_output: str) -> str:
     """Return a warning if ``etcd --version`` shows a build without Ed25519 support, or else "".
 
     The support comes from Go 1.13, so some Linux distributions' builds of older versions have it.

@@ -270,7 +270,7 @@ class EtcdSupervisor:
         cause = etcd_log.explain_exit(log_text, connectivity_advice(self.urls, is_managed=True))
         if credentials:
             version_output = await asyncio.to_thread(versions.read_version_output, self._program)
-            cause = f"{cause} {versions.explain_ed25519(version_output)}"
+            cause = f"{cause} {versions.explain_missing_ed25519_support(version_output)}"
         return f"exited with status {process.returncode}. {cause}"
 
     async def _monitor_process(self, process: subprocess.Popen[bytes], log_offset: int) -> int:

@@ -80,7 +80,7 @@ def explain_standalone_conflict(names: Sequence[str]) -> str:
 
 def describe_missing_server(server: str, name: str, prober: MissingServerProber) -> str:
     """Explain why the server with this ID and display name is not registered in etcd."""
-    if server in prober.blocked_standalone:
+    if server in prober.suspended_standalone:
         return f"{name} is running with a different license and is not serving."
     if server in prober.unrelated:
         return f"{name} is down, and an unrelated license server responds at its address."
@@ -128,5 +128,5 @@ def missing_server_alerts(
             )
         # Wait for a probe, or a server running with a different license would be reported as down.
         elif prober.has_probed:
-            advice = _REJOIN_ADVICE if server in prober.blocked_standalone else _START_ADVICE
+            advice = _REJOIN_ADVICE if server in prober.suspended_standalone else _START_ADVICE
             yield f"{describe_missing_server(server, names[server], prober)} {advice}"

@@ -15,7 +15,7 @@ from fakeserver.model.node_config import FakeNodeConfig
 from palclient import values
 from palclient.errors import PalError
 from palclient.models import Endpoint, ServerName
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.roles import Role
 from palserver.model.timing import failover_s, min_ttl_for_failover_s
 from tests.simulation.fake_triad.checks import Checks, Violation
@@ -197,7 +197,7 @@ class History:
         )
 
     def _config(self, role: Role) -> FakeNodeConfig:
-        shared = PoolLine(version="1", seats=self.profile.seats, shared_by=("user",))
+        shared = PoolLicenseLine(version="1", seats=self.profile.seats, shared_by=("user",))
         return FakeNodeConfig(
             role=role,
             triad=("27000@primary", "27000@secondary", "27000@tertiary"),

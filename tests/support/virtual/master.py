@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from palclient import read_license_file, read_options_file
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
-from palserver.licensing.service import LicenseService
+from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.model.node_config import NodeConfig
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.requests import Checkout, Renew, Return
@@ -51,7 +51,7 @@ class Master:
         self.table = SeatTable(self.config.features, records_from_json(stored), now=self.now)
         self.term += 1
         self.next_version = RecordVersion(self.term, 1)
-        self.service = LicenseService(
+        self.service = LicenseRequestDispatcher(
             self.config,
             self.table,
             self,

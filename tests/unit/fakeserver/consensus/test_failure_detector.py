@@ -11,7 +11,7 @@ from fakeserver.consensus.failure_detector import (
 )
 from fakeserver.model.peer_messages import Heartbeat
 from palserver.licensing.tracking.queue import CheckoutWaitQueue
-from palserver.model.long_poll import LongPollQueue, MasterHint
+from palserver.model.long_poll import LongPollQueue, MasterRedirectInfo
 from palserver.model.requests import Checkout, ClientCall
 from palserver.model.roles import Role
 from tests.support.virtual_triad import (
@@ -88,7 +88,7 @@ def test_parked_requests_are_taken_once() -> None:
     call = ClientCall(token=1, request=checkout("a"), park_s=5.0)
     assert (
         parked.enqueue_or_reject(
-            call, MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0
+            call, MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1), 0.0
         )
         is None
     )

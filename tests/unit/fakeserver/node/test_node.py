@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from fakeserver.consensus.durable_state import BARRIER_OP
+from fakeserver.consensus.durable_state import INITIAL_NOOP
 from fakeserver.consensus.replication import MAX_RECENT_OPS, LogReplicator
 from fakeserver.consensus.states import ReplicaState
 from fakeserver.faults.failpoints import PLACES
@@ -318,7 +318,7 @@ def test_a_failpoint_of_a_grant_is_not_the_barrier() -> None:
 
 def replication() -> LogReplicator:
     """Return the log of a master that has just begun term 2."""
-    lineage = (RecordVersion(1, 5), RecordVersion(2, BARRIER_OP))
+    lineage = (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
     return LogReplicator(role=PRIMARY, cluster="c1", lineage=lineage, resend_s=1.0, chunk_size=500)
 
 
@@ -326,7 +326,7 @@ def test_a_master_tells_both_nodes_its_lineage_once_and_again_after_a_heartbeat(
     """E2: a node that fetches what it lacks refuses until it has that."""
     log = replication()
     (_, offered), (_, to_tertiary) = log.collect_due_appends(0.0)
-    assert offered.lineage == (RecordVersion(1, 5), RecordVersion(2, BARRIER_OP))
+    assert offered.lineage == (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
     assert offered is to_tertiary, "encoded twice"
     refused = AppendResponse(
         sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=False, op=0
@@ -350,14 +350,14 @@ def test_a_node_that_lacks_an_operation_more_than_are_kept_is_told_the_lineage(
     assert SECONDARY in dict(log.collect_due_appends(0.0))
     log.on_append_response(
         AppendResponse(
-            sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=True, op=BARRIER_OP
+            sender=SECONDARY, cluster="c1", term=2, sent_at=0.0, accepted=True, op=INITIAL_NOOP
         )
     )
     for _ in range(operations):
         log.add(())
     message = dict(log.collect_due_appends(0.0))[SECONDARY]
-    assert message.op == BARRIER_OP + operations
-    assert message.base_op == (BARRIER_OP if is_kept else message.op)
+    assert message.op == INITIAL_NOOP + operations
+    assert message.base_op == (INITIAL_NOOP if is_kept else message.op)
     assert message.lineage == (
         () if is_kept else (RecordVersion(1, 5), RecordVersion(2, message.op))
     )
@@ -410,7 +410,7 @@ def test_a_new_master_first_fetches_what_its_voter_has_and_it_lacks() -> None:
     node.handle(PeerReply(message=piece), 1000.7)
     assert node._replica.replication is not None
     assert node._replica.durable.table.get_tombstone("b") == dead
-    assert node._replica.durable.lineage == (*lineage, RecordVersion(term, BARRIER_OP))
+    assert node._replica.durable.lineage == (*lineage, RecordVersion(term, INITIAL_NOOP))
 
 
 @pytest.mark.parametrize("older", [0, 1])

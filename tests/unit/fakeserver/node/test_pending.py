@@ -8,7 +8,7 @@ from fakeserver.model.events import Answer, Effect, Event
 from fakeserver.model.roles import PEER_ROLES
 from fakeserver.node.node import LONG_POLL_BATCH_SIZE
 from palserver.model.limits import MAX_LONG_POLL_S
-from palserver.model.long_poll import MAX_LONG_POLLS, LongPollQueue, MasterHint
+from palserver.model.long_poll import MAX_LONG_POLLS, LongPollQueue, MasterRedirectInfo
 from palserver.model.requests import Checkout, ClientCall, Renew, Usage
 from tests.support.virtual_triad import (
     FAILOVER_S,
@@ -21,7 +21,7 @@ from tests.support.virtual_triad import (
 
 CHECKOUT = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER)
 RENEWAL = Renew(ids=("unknown",))
-NOBODY = MasterHint(master=None, master_term=0, quorum=True, retry_s=0.1)
+NOBODY = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
 
 
 def triad_without_master() -> VirtualTriad:
@@ -186,7 +186,7 @@ def test_a_parked_renewal_is_served_too() -> None:
 def test_a_master_that_was_known_before_and_is_found_again_ends_the_wait() -> None:
     """Parking: what the node knew before the request does not count."""
     parked = LongPollQueue()
-    known = MasterHint(master=SECONDARY, master_term=3, quorum=True, retry_s=0.1)
+    known = MasterRedirectInfo(master=SECONDARY, master_term=3, quorum=True, retry_s=0.1)
     parked.pop_finished(known, 0.0)
     assert (
         parked.enqueue_or_reject(ClientCall(token=1, request=CHECKOUT, park_s=5), NOBODY, 1.0)

@@ -198,7 +198,7 @@ def compacted(own: NodeStorage) -> None:
     own.append(AppendRecords(records=(replace(HELD, version=RecordVersion(7, 3)),), lineage=THIRD))
     while table.copy_next_batch():
         pass
-    table.flush_copy()
+    table.sync_compacted_file()
 
 
 @pytest.mark.parametrize("fsync", [True, False])
@@ -237,7 +237,7 @@ def test_a_copy_that_another_nodes_table_overtakes_is_dropped(folder: Path) -> N
         own.append(AppendPiece(records=(), since=INITIAL_VERSION))
         own.append(AdoptPieces(lineage=()))
         assert not own.table.copy_next_batch()
-        own.table.flush_copy()
+        own.table.sync_compacted_file()
         own.table.finish_compaction()
     assert load(folder) == DiskImage(ballot=BALLOT)
     assert not (folder / "table.log.new").exists()

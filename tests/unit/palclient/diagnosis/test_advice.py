@@ -10,7 +10,7 @@ from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.diagnosis.doctor import Diagnosis
 from palclient.models import ROLES, TriadStatus
-from palserver.model.long_poll import MasterHint
+from palserver.model.long_poll import MasterRedirectInfo
 from palserver.node.master import READ_ONLY
 from tests.support.virtual.scripted_triad import (
     SERVERS,
@@ -27,7 +27,7 @@ CAUSE = "This server waits for a former server."
 
 def refusing(*, quorum, cause=""):
     """Return a node that refuses in the words of palserver."""
-    hint = MasterHint(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
+    hint = MasterRedirectInfo(master=None, master_term=7, quorum=quorum, retry_s=0.1, cause=cause)
     return Part(term=7, refusal=hint.redirect_or_reject().body, holds=False)
 
 

@@ -10,7 +10,7 @@ from palserver.licensing.allocation import seat_selector
 from palserver.licensing.allocation.free_seats import FreeSeatCounter
 from palserver.licensing.allocation.seat_selector import SeatSelector
 from palserver.licensing.rules import pool_lines, reservations
-from palserver.model.license_lines import PoolLine, all_spans
+from palserver.model.license_lines import PoolLicenseLine, all_spans
 from palserver.model.requests import Checkout
 from tests.support.virtual.master import DAY_S, Master
 
@@ -52,9 +52,9 @@ def test_two_holders_move_for_one_checkout():
 def test_a_holder_leaves_rival_orders_that_carry_their_limit():
     master = licensed("1.0 permanent 4")
     lines = (
-        PoolLine(version="1.0", seats=2, overlap_group="A"),
-        PoolLine(version="1.0", seats=1),
-        PoolLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
+        PoolLicenseLine(version="1.0", seats=2, overlap_group="A"),
+        PoolLicenseLine(version="1.0", seats=1),
+        PoolLicenseLine(version="2.0", seats=1, overlap_group="A", overlap_rank=1),
     )
     master.service.reconfigure(replace(master.config, lines={"A": lines}), None)
     assert (master.take("ann"), master.take("bob")) == (201, 201)

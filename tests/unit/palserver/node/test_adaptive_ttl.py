@@ -12,7 +12,7 @@ from palserver.licensing.handlers import ttl_extension
 from palserver.licensing.handlers.ttl_extension import MAX_EXTENSIONS_PER_REQUEST
 from palserver.model.requests import ClientCall, Renew, Usage
 from palserver.model.seats import SeatRecord
-from palserver.node.adaptive_ttl import AdaptiveTtl
+from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
 from palserver.web import reconnect_estimate
 from tests.support.virtual.master import DAY_S, Master
 from tests.support.virtual.site import Site
@@ -53,7 +53,7 @@ def renewed_for(site, *ids):
     ],
 )
 def test_the_ttl_and_its_warning(handshakes_s, ttl_s, is_given, grown_s, warning):
-    growing = AdaptiveTtl(fixed=is_given)
+    growing = AdaptiveLeaseTtl(fixed=is_given)
     growing.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
     assert growing.extended_ttl_s == grown_s
     assert [warning in each.text for each in growing.alerts] == [True] * bool(warning)
@@ -194,7 +194,7 @@ def test_handshakes_are_measured_only_for_many_desktops_with_tls(monkeypatch):
     )
 
     async def follow(*steps):
-        desktops = reconnect_estimate.ReconnectEstimator()
+        desktops = reconnect_estimate.ReconnectTimeEstimator()
         return [await desktops.estimate_s(*step) for step in steps]
 
     assert asyncio.run(follow((199, tls), (1000, None))) == [0, 0]

@@ -10,7 +10,7 @@ from palserver.triad import prefix
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import SERVERS_PREFIX as PRESENT
 from palserver.triad.etcd.client import PERMISSION_DENIED, EtcdError, KeyValue
-from palserver.triad.prefix import PREFIX_FILE, KeyPrefixFinder, PrefixMatchScore
+from palserver.triad.prefix import PREFIX_FILE, EtcdPrefixResolver, PrefixMatchScore
 from palserver.triad.replication.lineage import (
     META_KEY,
     SeatTableLineage,
@@ -29,7 +29,7 @@ OWN, PEER = (
 def start(folder, servers=SERVERS, *, found=None):
     """Return a stand-in for etcd and its finder, for a license of the vendor "new"."""
     etcd = SimpleNamespace(prefix=found)
-    return etcd, KeyPrefixFinder(etcd, folder, ["new"], servers)
+    return etcd, EtcdPrefixResolver(etcd, folder, ["new"], servers)
 
 
 def meet(folder, *peers, **more):
@@ -124,7 +124,7 @@ def choose(folder, monkeypatch, new, old, servers=SERVERS):
         return [OLD]
 
     monkeypatch.setattr(prefix, "SEARCH_INTERVAL_S", 0.001)
-    finder = KeyPrefixFinder(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
+    finder = EtcdPrefixResolver(_StoredFolders({NEW: new, OLD: old}), folder, ["new"], servers)
     monkeypatch.setattr(finder, "_list_prefixes", list_folders)
     return asyncio.run(finder.find(replace(OWN, server=servers[0], servers=servers), "ours"))
 

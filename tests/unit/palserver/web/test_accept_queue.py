@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from palserver.web import accept_queue as lobby_module
-from palserver.web.accept_queue import AcceptQueue
+from palserver.web.accept_queue import TlsAcceptQueue
 from palserver.web.handshakes import wait_for_admission
 from palserver.web.scheduler import RequestScheduler
 from tests.support.systems import needs_linux
@@ -27,7 +27,7 @@ def admitted():
 @pytest.fixture
 def lobby(admitted, monkeypatch):
     monkeypatch.setattr(lobby_module, "HANDSHAKE_SLOTS", 2)
-    return AcceptQueue(lambda _, address: admitted.append(address))
+    return TlsAcceptQueue(lambda _, address: admitted.append(address))
 
 
 def test_beyond_the_places_the_newest_connection_is_next(lobby, admitted, pair):

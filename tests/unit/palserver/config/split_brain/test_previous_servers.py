@@ -45,7 +45,7 @@ OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C
 MEMORY = ServerHistory(
     own_addresses=[OWN], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
-).with_awaited(TRIAD)
+).with_servers_to_wait_for(TRIAD)
 TWICE = "can be granted twice"
 
 

@@ -11,7 +11,7 @@ from fakeserver.model.events import Answer, ReloadOptions
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.options.reader import read_options_file
 from palserver.licensing.rules.pool_lines import build_pool_lines
-from palserver.model.license_lines import PoolLine
+from palserver.model.license_lines import PoolLicenseLine
 from palserver.model.requests import Checkout, Renew, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import with_drift_margin_s
@@ -30,7 +30,9 @@ DAY_S = 24 * HOUR_S
 class Borrowers:
     """A virtual triad with a pool of two seats, and those who borrow from it."""
 
-    def __init__(self, *, lines: tuple[PoolLine, ...] = (), grants: str = "replicated") -> None:
+    def __init__(
+        self, *, lines: tuple[PoolLicenseLine, ...] = (), grants: str = "replicated"
+    ) -> None:
         self.triad = VirtualTriad(features={"RISK": 2})
         for host in self.triad.hosts.values():
             licensed = {"RISK": lines} if lines else {}
@@ -161,17 +163,17 @@ def test_the_shortest_time_counts() -> None:
     borrowers.ask(Return(ids=("a",)))
     borrowers.reload("MAX_BORROW_HOURS RISK 5")
     assert borrowed_s(borrowers.borrow("b", DAY_S)) == 5 * HOUR_S
-    line = PoolLine(version="9", seats=2, max_borrow_s=2 * HOUR_S)
+    line = PoolLicenseLine(version="9", seats=2, max_borrow_s=2 * HOUR_S)
     assert borrowed_s(Borrowers(lines=(line,)).borrow("a", DAY_S)) == 2 * HOUR_S
-    ending = PoolLine(version="9", seats=2, max_borrow_s=DAY_S, until_s=2000.0)
+    ending = PoolLicenseLine(version="9", seats=2, max_borrow_s=DAY_S, until_s=2000.0)
     assert borrowed_s(Borrowers(lines=(ending,)).borrow("a", DAY_S)) < 1000
 
 
 def test_only_the_seats_of_lines_with_borrow_can_be_borrowed() -> None:
     """B1: the keyword BORROW."""
-    plain = PoolLine(version="9", seats=1)
+    plain = PoolLicenseLine(version="9", seats=1)
     assert Borrowers(lines=(plain, plain)).borrow("a").body["code"] == -117
-    borrowers = Borrowers(lines=(plain, PoolLine(version="9", seats=1, max_borrow_s=DAY_S)))
+    borrowers = Borrowers(lines=(plain, PoolLicenseLine(version="9", seats=1, max_borrow_s=DAY_S)))
     assert borrowers.borrow("a").status == 201
     assert borrowers.borrow("b").body["code"] == -4
 

@@ -9,9 +9,9 @@ import pytest
 
 from fakeserver.model.events import Answer, ReloadOptions
 from palclient.licenses.options.reader import OptionsFile, read_options_file
-from palserver.licensing.rules.option_rules import HolderQuotas, OptionRules
+from palserver.licensing.rules.option_rules import HolderQuotas, OptionsFileRuleIndex
 from palserver.model.license_lines import (
-    PoolLine,
+    PoolLicenseLine,
     covers_version,
     deny_if_unlicensed,
     summarize_pool,
@@ -46,7 +46,7 @@ def barred(
     lines: Iterable[str], holder: str, feature: str = POOL, versions: Iterable[str] = ()
 ) -> object:
     """Return the code of the refusal that does not depend on free seats, or None."""
-    refused = OptionRules(options(*lines), {POOL: frozenset(versions)}).check_access(
+    refused = OptionsFileRuleIndex(options(*lines), {POOL: frozenset(versions)}).check_access(
         feature, holder_of(holder)
     )
     return refused and refused.body["code"]
@@ -118,9 +118,9 @@ def test_a_seat_uses_one_reservation_whoever_came_first(own: int, holders: str, 
 # --- license lines --------------------------------------------------------------------------------
 
 LINES = (
-    PoolLine(version="8.0", seats=2, until_s=100),
-    PoolLine(version="9.5", seats=1, from_s=50),
-    PoolLine(version="8.0", seats=1),
+    PoolLicenseLine(version="8.0", seats=2, until_s=100),
+    PoolLicenseLine(version="9.5", seats=1, from_s=50),
+    PoolLicenseLine(version="8.0", seats=1),
 )
 
 
@@ -163,7 +163,7 @@ def test_the_error_code_says_why_no_license_line_is_valid(
 
 def test_a_license_is_valid_until_the_end_of_its_last_day() -> None:
     """-10."""
-    line = PoolLine(version="1", seats=1, until_s=86400)
+    line = PoolLicenseLine(version="1", seats=1, until_s=86400)
     assert deny_if_unlicensed(POOL, [line], "1", 86399.9) is None
     refused = deny_if_unlicensed(POOL, [line], "1", 86400)
     assert refused is not None
@@ -283,13 +283,13 @@ def test_a_poll_at_a_full_pool_is_judged_alone(monkeypatch: pytest.MonkeyPatch) 
     clients = [str(number) for number in range(9)]
     assert {counter.take(each, f"u{each}", queue=True) for each in clients} == {201, 202}
     judged: set[str] = set()
-    kind = OptionRules.get_quotas
+    kind = OptionsFileRuleIndex.get_quotas
 
-    def note(rules: OptionRules, feature: str, holder: Any) -> HolderQuotas:
+    def note(rules: OptionsFileRuleIndex, feature: str, holder: Any) -> HolderQuotas:
         judged.add(holder["user"])
         return kind(rules, feature, holder)
 
-    monkeypatch.setattr(OptionRules, "get_quotas", note)
+    monkeypatch.setattr(OptionsFileRuleIndex, "get_quotas", note)
     assert counter.take("8", "u8", queue=True) == 202
     assert judged == {"u8"}
 

@@ -72,7 +72,7 @@ def counts_of(triad: VirtualTriad) -> tuple[int, int, int, int, int]:
     found = HeldSeatCounts(kept.rules, kept._table)
     while not found.is_complete:
         found.count_next_batch()
-    assert kept._limited == found._limited
+    assert kept._held_by_quota == found._held_by_quota
     assert kept.reservations(POOL).unused_by_line() == found.reservations(POOL).unused_by_line()
     borrowed = sum(bool(seat.grant.borrowed_until) for seat in kept._table.held_seats(POOL))
     assert kept._table.count_borrowed(POOL) == borrowed

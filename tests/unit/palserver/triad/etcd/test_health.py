@@ -12,7 +12,7 @@ from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
 from palserver.triad.etcd.health import EtcdHealthMonitor
 from palserver.triad.etcd.member_config import build_members
-from palserver.triad.etcd.versions import explain_ed25519, read_version_output
+from palserver.triad.etcd.versions import explain_missing_ed25519_support, read_version_output
 from palserver.triad.managed_etcd.etcd_log import explain_exit
 from palserver.triad.managed_etcd.membership import REBUILD_ADVICE, explain_orphaned_member
 from tests.support.systems import needs_linux
@@ -189,7 +189,7 @@ def test_the_exit_of_one_member_does_not_call_for_a_rebuild(error, expected):
     ],
 )
 def test_only_a_build_without_ed25519_is_blamed(description, is_blamed):
-    assert ("cannot read Ed25519" in explain_ed25519(description)) is is_blamed
+    assert ("cannot read Ed25519" in explain_missing_ed25519_support(description)) is is_blamed
 
 
 @needs_linux("a shell script as a program")
