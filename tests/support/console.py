@@ -11,7 +11,7 @@ from tests.support.processes import LIMIT_S, clean_environment
 PASSWORD = "correct hörse battery"  # noqa: S105
 CHEAP_HASH = """
 import sys, palserver.cli, palserver.state_dir.password
-palserver.state_dir.password.Password.__init__.__kwdefaults__["n"] = 2**11
+palserver.state_dir.password.PasswordHash.__init__.__kwdefaults__["n"] = 2**11
 sys.exit(palserver.cli.main())
 """
 
