@@ -1,7 +1,8 @@
 """The state machine of one fake server, which connects consensus to the license service.
 
-`Replica` decides whether the node may serve, and `LicenseRequestDispatcher` handles the requests. Requests
-wait in `LongPollQueue` for a master, and responses in `UncommittedResponseQueue` for replication.
+`Replica` decides whether the node may serve, and `LicenseRequestDispatcher` handles the requests.
+Requests wait in `LongPollQueue` for a master, and responses in `UncommittedResponseQueue` for
+replication.
 """
 
 from __future__ import annotations

@@ -39,7 +39,9 @@ COMPACTION_BATCH_SIZE = 200
 
 
 class TableLogFile:
-    """Reads, appends to and compacts the log. Only `flush_copy` may run on another thread.
+    """Reads, appends to and compacts the log.
+
+    Only `sync_compacted_file` may run on another thread.
 
     Args:
         header: The fields of each run's first line: format, cluster, boot and fsync.

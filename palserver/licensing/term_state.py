@@ -75,7 +75,7 @@ class MasterTermState:
 
     @property
     def next_expiry(self) -> float:
-        """The time at which `LicenseRequestDispatcher.expire` must run again. No lease expires earlier."""
+        """When `LicenseRequestDispatcher.expire` must run again. No lease expires earlier."""
         is_counting = self.counts is not None and not self.counts.is_complete
         if self._unscheduled or is_counting:
             return self._term_started_at  # In the past, so the next batch runs immediately.

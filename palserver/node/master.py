@@ -71,7 +71,7 @@ class MasterRequestProcessor:
 
     Attributes:
         next_version: The next operation's version. Together with `count_pending_records`, it
-            implements the service's `WriteLog` protocol.
+            implements the service's `SeatWriteLog` protocol.
     """
 
     def __init__(

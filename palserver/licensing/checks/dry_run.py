@@ -1,7 +1,7 @@
 """Predict which current holders a new license or options file would deny.
 
-Each checkout is replayed against a separate `LicenseRequestDispatcher` with the new files and an empty seat
-table, so the dry run does not have to duplicate the licensing rules.
+Each checkout is replayed against a separate `LicenseRequestDispatcher` with the new files and an
+empty seat table, so the dry run does not have to duplicate the licensing rules.
 """
 
 from __future__ import annotations

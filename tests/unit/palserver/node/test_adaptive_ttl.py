@@ -142,7 +142,7 @@ def test_no_client_hears_it_while_the_disk_is_full(site):
 
     site.take("a")
     grow(site)
-    site.node.store._file.write = site.node.store._file.begin_term = refuse
+    site.node.store._database.write = site.node.store._database.begin_term = refuse
     assert site.ask(Renew(ids=("a",))) == "electing"
     for _ in range(3):
         site.wait(0.25)

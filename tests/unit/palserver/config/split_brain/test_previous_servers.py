@@ -170,7 +170,7 @@ class Partners:
         self.site, self.answers = site, []
 
     async def ask(self, addresses, **_):
-        """See `ask_servers`."""
+        """See `probe_servers`."""
         return [each for each in self.answers if each.address in addresses]
 
     def answer(self, *answers):
