@@ -41,15 +41,15 @@ VICTIMS = (
 WITHOUT_FENCING = """
 import sys
 from palserver.cli import main
-from palserver.triad.replication.replica import Replica
+from palserver.triad.replication.replica import SeatTableReplica
 from palserver.triad.store import EtcdStore
 
 async def commit(self, rows, last, fence):
     self._etcd.timeout_s = 60
-    await self._etcd.transact([self._etcd.put(*row) for row in rows.items()])
+    await self._etcd.transact([self._etcd.put_op(*row) for row in rows.items()])
 
-Replica._commit = commit
-EtcdStore.is_master = lambda self: self._election.fence is not None
+SeatTableReplica._commit = commit
+EtcdStore.is_master = lambda self: self._elector.fence is not None
 sys.exit(main())
 """
 """A server whose writes have no guard, and which serves without a deadline."""
@@ -193,7 +193,7 @@ def replace_machine(setup):
     triad.init(lost)
     triad.write_license()
     done = triad.primary.administer("reread")
-    assert "A new key" in triad.primary.said, done.stderr
+    assert "accepts a new key" in triad.primary.said, done.stderr
 
 
 KINDS = {

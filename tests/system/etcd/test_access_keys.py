@@ -55,4 +55,4 @@ def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
         assert (triad.renews(held), triad.take().status) == (True, 401)
         # It has no keys itself, but the master would not tell this visitor.
         page = Visitor(tertiary).read()
-        assert ("ann" in page, "only after login" in page) == (False, True)
+        assert ("ann" in page, "Log in to see" in page) == (False, True)

@@ -40,7 +40,7 @@ def test_a_reread_names_the_settings_that_wait_on_another_server(triad):
     assert "restart" not in primary.administer("reread").stderr
     ini.write_text("[palserver]\nmax-connections = 99\n")
     said = primary.administer("reread").stderr
-    assert f"On {secondary.servername}, these settings wait for a restart: max-connections." in said
+    assert f"On {secondary.servername}, these settings require a restart: max-connections." in said
 
 
 def test_a_reread_fails_unless_it_reaches_all(triad):
@@ -54,7 +54,7 @@ def test_a_reread_fails_unless_it_reaches_all(triad):
     triad.write_license(F="permanent 9")
     failed = primary.administer("reread", "--json")
     assert failed.returncode == json.loads(failed.stdout)["exit_code"] == 1
-    assert f"{tertiary.servername} does not answer, and has not reread" in failed.stderr
+    assert f"{tertiary.servername} did not respond and has not reread" in failed.stderr
     assert triad.pool()["total"] == 9
     tertiary.resume()
     triad.wait_until_serving()
@@ -135,7 +135,7 @@ def test_a_dead_machine_is_replaced_by_one_of_a_new_name(triad):
     # The old machine was not dead after all, and still has the old license.
     triad.primary.stop()
     old.restart()
-    wait_until(lambda: "other SERVER lines" in old.warnings(), "it waits")
+    wait_until(lambda: "licenses have different SERVER lines" in old.warnings(), "it waits")
     assert old.take().problem == "no-quorum"
     assert_kept(triad, *grants)
 
@@ -151,7 +151,7 @@ def test_the_survivors_keep_their_lines_when_these_move_up(triad, asked):
     triad.write_license()
     done = triad.nodes[asked].administer("reread")
     roles = ["primary", "secondary"]
-    assert (done.returncode, f"needs --node {roles[asked]}" in done.stderr) == (0, True)
+    assert (done.returncode, f"Use --node {roles[asked]}" in done.stderr) == (0, True)
     wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
     assert_kept(triad, *grants)
     triad.start(triad.nodes[2])
@@ -196,12 +196,12 @@ def test_the_printed_configuration_runs_etcd_with_client_certificates(triad, tmp
         assert stranger.status()["state"] == "no_quorum"
         stranger.kill()
 
-        assert "has the data of an etcd member" in configure(stranger, "--join")
-        assert "still runs" in configure(stranger, "--join", "--data-dir", tmp_path / "empty")
+        assert "already contains" in configure(stranger, "--join")
+        assert "still running" in configure(stranger, "--join", "--data-dir", tmp_path / "empty")
         members[2].kill()
         shutil.rmtree(members[2].folder / "data")
         assert "Removed the member" in configure(stranger, "--join")
-        assert "etcd waits for the new member" in configure(stranger, "--join")
+        assert "waiting for the new member" in configure(stranger, "--join")
         members[2].restart()
         wait_until(lambda: "ready to serve client" in members[2].said, "it has joined")
         members[0].kill()

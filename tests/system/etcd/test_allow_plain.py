@@ -21,7 +21,7 @@ def test_no_program_loses_its_seat(triad, tmp_path):
             node.stop()
             triad.start(node)
         wait_until(lambda: "1 client is" in triad.wait_for_master().warnings(), "a count", LIMIT_S)
-        assert "The master counts" in triad.nodes[2].warnings()
+        assert "Check the master" in triad.nodes[2].warnings()
         assert lease.valid
     with Client(triad.servername, tls=str(ca_file), on_event=events.append) as new:
 

@@ -16,8 +16,8 @@ from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("several loopback addresses")
 
-HOLDS = "the seats of this state folder"
-WAITS = "The triad grants none meanwhile"
+HOLDS = "this server is not accepting checkouts"
+WAITS = "The triad is suspended"
 
 
 @pytest.fixture
@@ -108,12 +108,12 @@ def test_a_shrink_in_the_wrong_order_and_partners_that_come_back(triad):
     assert_holds_back(first)
     wait_until_master(second)
     assert check(first)[0] == 2
-    wait_for_warning(second, f"{first.port}@{first.host} runs with another license")
+    wait_for_warning(second, f"{first.port}@{first.host} is running with a different license")
     term = second.status()["term"]
     third.stop()
     wait_until_master(first)
     assert (first.status()["term"] > term, first.renews(grant["id"])) == (True, True)
-    wait_for_warning(first, f"{second.port}@{second.host} has had the same seats")
+    wait_for_warning(first, f"{second.port}@{second.host} previously served the same seats")
 
     third.restart()
     wait_for_warning(second, WAITS)
@@ -230,7 +230,7 @@ def test_a_new_primary_replaces_a_dead_one_by_restarts(triad):
     triad.nodes[0] = new = triad.new_server("primary")
     run_with(TODAY, new)
     triad.write_license()
-    warning = f"{new.port}@{new.host} is a new name, and is the primary"
+    warning = f"{new.port}@{new.host} is a new address for the primary"
     done = attempt(second, "check", "--state-dir", second.state)
     assert (done.returncode, warning in done.stderr) == (0, True)
     for node in third, second:

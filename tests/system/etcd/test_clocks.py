@@ -29,7 +29,7 @@ def test_a_master_whose_clock_is_ahead_keeps_borrowed_seats(tmp_path, etcd):
         triad.start()
         assert triad.take(for_s=DAY_S).status == 201
         wait_until(lambda: "6 days ahead" in primary.warnings(), "the warning", LIMIT_S)
-        wait_until(lambda: "6 days back" in secondary.warnings(), "the warning", LIMIT_S)
+        wait_until(lambda: "6 days behind" in secondary.warnings(), "the warning", LIMIT_S)
         assert triad.take().status == 201
         primary.kill()
         assert triad.wait_for_master() is secondary
@@ -65,11 +65,11 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(tmp_path, et
         triad.write_license(F=f"{datetime.now(UTC) + timedelta(days=30):%d-%b-%Y} 5")
         master = triad.start()
         set_clock(master, 365 * DAY_S)
-        wait_until(lambda: "go by their time" in master.warnings(), "the warning", LIMIT_S)
+        wait_until(lambda: "according to that time" in master.warnings(), "the warning", LIMIT_S)
         assert (triad.take().status, "expired" in master.warnings()) == (201, False)
         # First: while it is ahead, the first other clock that jumps would agree with it.
         set_clock(master, 0)
-        wait_until(lambda: "go by their time" not in master.warnings(), "its end", LIMIT_S)
+        wait_until(lambda: "according to that time" not in master.warnings(), "its end", LIMIT_S)
         for node in triad.nodes:
             set_clock(node, 0 if node is master else 365 * DAY_S)
         wait_until(lambda: "expired" in master.warnings(), "the license has ended", LIMIT_S)

@@ -45,8 +45,8 @@ def test_each_server_shows_the_seats_and_the_events_of_all_masters(triad):
     assert triad.take(user="dee").status == 409
     found, missing = events(tertiary)
     assert ("denial", "dee") in found
-    assert f"The events of {primary.servername} are missing" in missing
-    assert f"Primary not heard {primary.servername}" in Visitor(tertiary).read()
+    assert f"The events from {primary.servername} are missing" in missing
+    assert f"Primary unreachable {primary.servername}" in Visitor(tertiary).read()
 
     assert primary.servername.encode() in set_password(tertiary).stderr
     admin = Visitor(tertiary)
@@ -80,7 +80,7 @@ def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
         assert "It runs an older palserver" in admin.read("/console/events")
         assert "ann" in admin.read("/console/usage")
         earlier = admin.read("/console/usage", until="2020-01-01", since="2020-01-01")
-        assert ("ann" in earlier, "a server runs an older palserver" in earlier) == (False, True)
+        assert ("ann" in earlier, "usage is incomplete" in earlier) == (False, True)
         assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
         assert not triad.renews(held)
         triad.write_license(F="permanent 9", G="permanent 1")
@@ -111,10 +111,10 @@ def test_each_console_shows_that_the_certificate_of_the_secondary_expires(triad,
     secondary.command[1:3] = "-c", CONTROLLED, 4 * DAY_S
     triad.start(secondary)
     wait_for(primary, "Secondary standby, certificate expired")
-    assert "Seats are served" in Visitor(secondary).read()
+    assert "Serving licenses" in Visitor(secondary).read()
     assert [node.ask("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
     primary.stop()
-    wait_for(tertiary, "Programs cannot connect: the certificate has expired")
+    wait_for(tertiary, "cannot connect: the certificate has expired")
     assert secondary.ask("GET", "/healthz").body == {"state": "certificate_expired"}
 
 
@@ -129,7 +129,7 @@ def test_a_failover_is_an_event_and_the_events_of_a_replaced_master_are_missed(t
     triad.start(primary)
     for node in (primary, tertiary):
         done = node.administer("events", "--denied", "--user", "ann")
-        assert f"The events of {primary.servername} are missing up to 20" in done.stderr
+        assert f"The events from {primary.servername} are missing up to 20" in done.stderr
     (change,) = json.loads(tertiary.administer("events", "--json").stdout)["events"]
     took_over = f"{secondary.servername} has become master in place of {primary.servername}"
     assert (change["kind"], change["detail"].partition(" (")[0]) == ("master", took_over)

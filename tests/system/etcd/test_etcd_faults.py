@@ -46,7 +46,7 @@ def test_without_a_quorum(tmp_path):
         held = triad.take(count=2).body
         triad.take(count=2)
         etcd.members[0].kill()
-        assert_doctor_says(triad, f"{etcd.urls[0]} does not answer")
+        assert_doctor_says(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
         assert triad.give_back(new_id()).status == 200
         etcd.members[1].kill()
         assert_doctor_says(triad, "etcd has no quorum")
@@ -217,4 +217,4 @@ def test_doctor_advises_on_an_old_etcd_without_a_warning(triad):
     with Child("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
         doctor.end()
     said = " ".join(" ".join(doctor.said).split())
-    assert ("to the latest release of 3.5" in said, "or 3.6" in said) == (True, False)
+    assert ("to the latest 3.5 release" in said, "or 3.6" in said) == (True, False)

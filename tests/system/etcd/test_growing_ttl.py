@@ -11,8 +11,8 @@ from tests.support.server_tls import write_certificate
 # Two desktops take as long as a campus.
 SLOW_HANDSHAKES = """
 import sys, palserver.cli
-from palserver.web import crowd
-crowd.FEW_DESKTOPS, crowd.measure_handshake_s = 2, lambda tls: 20.0
+from palserver.web import reconnect_estimate
+reconnect_estimate.MIN_CLIENTS, reconnect_estimate.measure_handshake_s = 2, lambda tls: 20.0
 sys.exit(palserver.cli.main())
 """
 

@@ -20,7 +20,7 @@ def assert_waits(node, awaited):
     wait_until(lambda: node.seen().get("quorum"), "two servers run", LIMIT_S)
     refused = node.take(headers={"Prefer": "wait=9"})
     assert refused.status == 503
-    assert f"waits for {awaited.servername}" in refused.body["detail"]
+    assert f"waiting for {awaited.servername}" in refused.body["detail"]
 
 
 def test_a_running_program_follows_the_growth_and_outlives_the_old_server(triad, tmp_path):
@@ -64,18 +64,18 @@ def test_the_new_servers_wait_for_one_that_they_have_seen_serve(triad, line):
     grants = old.lend()
     later, witness = old.new
     witness.restart()
-    wait_for_warning(witness, f"waits for {old.node.servername}")
+    wait_for_warning(witness, f"waiting for {old.node.servername}")
     old.node.stop()
     later.restart()
     assert_waits(later, old.node)
-    assert_doctor_says(triad, f"waits for {old.node.servername}", later)
+    assert_doctor_says(triad, f"waiting for {old.node.servername}", later)
     old.join()
     old.wait_until_counted(grants[0])
     assert_kept(triad, *grants)
     assert triad.take(count=3).problem == "seats-taken"
-    wait_until(lambda: "triad warnings are over" in witness.said, "the log says so", LIMIT_S)
+    wait_until(lambda: "triad warnings have cleared" in witness.said, "the log says so", LIMIT_S)
     if line:
-        wait_for_warning(old.node, "is a new name, and is the primary")
+        wait_for_warning(old.node, "is a new address for the primary")
         assert old.node.administer("reread", "--force").returncode == 0
     wait_until(lambda: not any(node.warnings() for node in triad.nodes), "no warning is left")
 
@@ -86,7 +86,7 @@ def test_they_wait_for_its_state_folder_until_they_are_restarted(triad):
     old.lend()
     for node in old.new:
         node.restart()
-        wait_for_warning(node, "waits for")
+        wait_for_warning(node, "triad is waiting for")
     old.node.stop()
     old.node.state.rename(old.node.folder / "forgotten")
     old.join()
@@ -128,10 +128,10 @@ def test_an_old_server_that_was_down_joins_late(triad, tmp_path, monkeypatch):
     other = triad.take().body
 
     old.run_alone()
-    wait_for_warning(master, f"{old.node.servername} runs as a single server")
+    wait_for_warning(master, f"{old.node.servername} is running as a single server")
     old.join()
     old.wait_until_counted(held)
-    assert_doctor_says(triad, "granted seats without knowing of each other")
+    assert_doctor_says(triad, "granted seats independently")
     assert_kept(triad, held)
     assert triad.renews(other["id"])
     assert (triad.pool()["in_use"], triad.take().problem) == (7, "seats-taken")

@@ -65,7 +65,7 @@ def test_from_three_servers_to_one(site):
         site.keep_only(second)
         site.start()
         assert_goes_on(site, client, lease)
-    assert "no seat is held" not in second.said
+    assert "no seats are checked out" not in second.said
     assert (checkouts_of_ann(first), checkouts_of_ann(second)) == (1, 0)
     assert_kept(site, loan)
 

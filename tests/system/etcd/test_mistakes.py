@@ -26,7 +26,7 @@ def test_a_dead_standby_is_a_warning_and_a_backup_leaves_no_harm(triad):
     (dead.state / "seats.db").touch()
     triad.start(dead)
     wait_until(lambda: not master.warnings(), "its end", LIMIT_S)
-    assert ("takes over the seats" in dead.said, triad.pool()["in_use"]) == (False, 1)
+    assert ("Migrated the" in dead.said, triad.pool()["in_use"]) == (False, 1)
 
 
 def test_a_standby_knows_whose_seats_a_reread_would_take(triad):
@@ -85,7 +85,7 @@ def test_the_certificate_for_etcd_is_warned_of_and_reloaded(triad, tmp_path, mon
 
     def issue(hours):
         monkeypatch.setattr(certificates, "LIFETIME", timedelta(hours=hours))
-        own.write_bytes(certificates._issue(HOST, issuer, signer))
+        own.write_bytes(certificates._issue_certificate(HOST, issuer, signer))
 
     issue(-1)
     with ExitStack() as stack:

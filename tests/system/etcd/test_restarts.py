@@ -28,7 +28,7 @@ def test_a_triad_keeps_its_prefix_when_the_vendor_changes(triad):
     (second.state / PREFIX_FILE).unlink()
     shutil.rmtree(third.state)
     second.restart()
-    second_alone = f"keys in etcd below {prefix}"
+    second_alone = f"etcd key prefix {prefix}"
     wait_until(lambda: second_alone in second.said, "it finds its table", LIMIT_S)
     triad.start(third)
     triad.start(first)
@@ -72,9 +72,9 @@ def test_a_new_heartbeat_waits_for_the_restart_of_the_member(site):  # noqa: F81
     node.license.write_text(
         node.license.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
     )
-    assert "member of etcd gets the new" in node.administer("reread").stderr
+    assert "etcd member needs a restart" in node.administer("reread").stderr
     site.start(node)
-    assert "member of etcd gets the new" not in node.warnings()
+    assert "etcd member needs a restart" not in node.warnings()
 
 
 def test_a_reset_of_all_machines_to_snapshots_is_warned_of(site):  # noqa: F811
@@ -99,11 +99,11 @@ def test_a_reset_of_all_machines_to_snapshots_is_warned_of(site):  # noqa: F811
             node.state.with_name("snapshot").rename(node.state)
         term = lease.grant.term
         assert site.start().status()["term"] < term
-        wait_until(lambda: "reset to snapshots" in warnings(), "the warning", LIMIT_S)
+        wait_until(lambda: "master as outdated" in warnings(), "the warning", LIMIT_S)
         wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", LIMIT_S)
         site.close()
         for node in site.nodes:
             shutil.rmtree(node.state / "etcd")
         site.start()
         client.checkout("F", offline="never").checkin()
-        assert "reset to snapshots" not in warnings()
+        assert "master as outdated" not in warnings()

@@ -100,7 +100,7 @@ def test_snapshots_of_different_ages_are_reported_and_a_rebuild_repairs_them(tri
     started = members(newest)
     newest.restart()
     assert_reported(triad)
-    assert "conflicts with both others" in newest.warnings()
+    assert "conflicts with both peers" in newest.warnings()
     assert members(newest) == started
 
     rebuild_etcd(triad, newest)

@@ -35,6 +35,12 @@ def opens(triad, node, by):
     return "header" in triad.ask_member(node, "kv/range", by=by, key="AA==")
 
 
+def warns_of_a_member(node):
+    """Whether a server reports a faulty or unreachable etcd member."""
+    warnings = node.warnings()
+    return "etcd member" in warnings or "Cannot reach etcd" in warnings
+
+
 def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
     """First the publisher leaves out the wrong machine, and the new one starts too early."""
     triad.start()
@@ -54,24 +60,24 @@ def test_a_dead_machine_is_replaced_by_a_license_alone(triad):
         for command in "check", "reread":
             refused = first.administer(command)
             assert refused.returncode == 2
-            assert f"{second.host} runs, and would be locked out" in refused.stderr
+            assert f"{second.host} is running and would be locked out" in refused.stderr
             assert second.request.key in refused.stderr
 
         triad.nodes[2] = new
         triad.write_license()
         new.restart()
-        wait_for_warning(new, f"member of {first.host} refuses the key of {new.host}")
+        wait_for_warning(new, f"member on {first.host} rejects {new.host}")
         done = second.administer("reread")
         assert done.returncode == 0, done.stderr
-        assert f"key of {dead.host} no longer opens etcd: {dead.request.key}" in done.stdout
-        assert f"new key of {new.host} opens etcd: {new.request.key}" in done.stdout
+        assert f"no longer accepts the key for {dead.host}: {dead.request.key}" in done.stdout
+        assert f"new key for {new.host}: {new.request.key}" in done.stdout
         assert triad.take().problem == "seats-taken"
         wait_until_whole(triad)
         assert [len(members(each)) for each in (first, second)] == [2, 2]
         for node in first, second:
             assert opens(triad, node, by=new)
             assert not opens(triad, node, by=dead)
-            wait_until(lambda n=node: "etcd member" not in n.warnings(), "no warning", LIMIT_S)
+            wait_until(lambda n=node: not warns_of_a_member(n), "no warning", LIMIT_S)
             assert "restart" not in node.warnings()
 
         # The second server was never restarted, and now needs the new member.
@@ -93,8 +99,8 @@ def test_the_key_of_a_running_server_is_dropped_only_by_force(triad):
     assert "would be locked out" in first.administer("reread").stderr
     assert len(members(first)) == 1
     first.administer("reread", "--force")  # it fails at the third, whose files do not fit
-    wait_for_warning(third, f"refuses the key of {third.host}")
-    wait_for_warning(first, f"member of {third.host} does not have the key of its SERVER line")
+    wait_for_warning(third, f"rejects {third.host}")
+    wait_for_warning(first, f"member on {third.host} uses a key that does not match")
     triad.write_license()
     triad.start(third)
     wait_until_whole(triad)
@@ -115,7 +121,7 @@ def test_one_server_grows_with_a_license_and_a_restart(triad):
     triad.start(old)
     loan = triad.take(for_s=3600).body
     triad.write_license()
-    assert "Restart the server" in old.administer("reread").stderr
+    assert "then restart the server" in old.administer("reread").stderr
     old.stop()
     old.restart()
     wait_until(lambda: members(old), "its member runs", LIMIT_S)
@@ -132,12 +138,12 @@ def test_a_server_without_the_files_of_its_peers_says_so(triad):
     triad.start(first, second)
     assert first.status()["software"] == "palserver/0.4.0"
     third.restart()
-    wait_for_warning(third, f"{third.host} lacks the certificate files for etcd that {first.host}")
-    wait_for_warning(second, f"{third.host} lacks the certificate files for etcd")
+    wait_for_warning(third, f"{third.host} is missing the etcd certificate files that {first.host}")
+    wait_for_warning(second, f"{third.host} is missing the etcd certificate files")
     triad.hand_out_certificates(third)
-    assert "restart all three" in third.administer("reread").stderr
+    assert "started without them" in third.administer("reread").stderr
     triad.start(third)
     wait_until_whole(triad)
     for path in third.folder.glob("*etcd*.pem"):
         path.unlink()
-    assert "Put them back" in third.administer("reread").stderr
+    assert "Restore the files" in third.administer("reread").stderr

@@ -45,7 +45,7 @@ def test_the_master_may_be_stopped_as_soon_as_a_new_machine_is_a_standby(triad):
     new.restart()
     done = master.administer("reread")
     assert done.returncode == 0, done.stderr
-    wait_for_warning(new, "does not vote")
+    wait_for_warning(new, "is not voting")
     wait_until(lambda: new.seen().get("master"), "it follows the master", LIMIT_S)
     assert new.seen()["state"] != "standby"
     wait_until(lambda: new.take().problem == "not-master", "it names the master", LIMIT_S)
@@ -68,7 +68,7 @@ def test_the_survivor_of_two_lost_machines_names_a_recipe_that_works(triad):
     triad.write_license()
     assert "Restore a triad" in survivor.administer("reread").stderr
     wait_for_warning(survivor, REBUILD_ADVICE)
-    assert "firewall" not in survivor.warnings()
+    assert "Cannot reach any etcd member" not in survivor.warnings()
     survivor.stop()
     shutil.rmtree(survivor.state / "etcd")
     survivor.restart()

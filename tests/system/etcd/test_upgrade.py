@@ -15,6 +15,13 @@ from tests.support.processes import wait_until
 from tests.support.systems import needs_linux
 
 
+def switch_version(source, node):
+    """Like `install`, but keep the rest of the environment: a managed etcd is found on the PATH."""
+    environment = node.environment
+    install(source, node)
+    node.environment = environment | node.environment
+
+
 class Site:
     """A triad in use: each master lends a seat and grants one, and a program holds a lease."""
 
@@ -48,7 +55,7 @@ class Site:
         """Stop a server, let the others serve, and start it with this version."""
         node.stop()
         self.triad.wait_until_serving()
-        install(source, node)
+        switch_version(source, node)
         self.triad.start(node)
 
 
@@ -96,7 +103,7 @@ def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()
         for node in triad.nodes:
-            install(old, node)
+            switch_version(old, node)
         triad.start()
         client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
         with client, client.checkout("F", ttl=20) as lease:

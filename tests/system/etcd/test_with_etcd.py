@@ -39,9 +39,9 @@ def test_a_member_is_started_again_and_ends_with_its_server(triad):
     first, second, third = triad.nodes
 
     os.kill(members(first)[-1], signal.SIGKILL)
-    wait_until(lambda: f"member of {first.host} has ended" in first.warnings(), "the warning")
+    wait_until(lambda: f"member on {first.host} exited" in first.warnings(), "the warning")
     wait_until(lambda: len(members(first)) == 2, "the member is started again")
-    wait_until(lambda: "has ended" not in first.warnings(), "the warning ends")
+    wait_until(lambda: "exited" not in first.warnings(), "the warning ends")
     wait_until_whole(triad)
 
     assert members(second)[-1] in processes_of(second)
@@ -144,8 +144,8 @@ def test_slips_are_refused_before_anything_starts(triad, tmp_path):
     assert "Would serve" in palserver("check", *flags, env={"PATH": PATH}).stdout
     assert not node.state.exists()
     with socket.create_server((node.host, triad.etcd_port + 1)):
-        assert "another --etcd-port" in refusal("run")
-    assert "nor on the PATH" in refusal("check", path=str(tmp_path))
+        assert "different --etcd-port" in refusal("run")
+    assert "or on the PATH" in refusal("check", path=str(tmp_path))
     (node.folder / f"{node.host}-etcd.pem").unlink()
     assert "palserver etcd-certificates" in refusal("check")
 
@@ -166,7 +166,8 @@ def test_a_program_that_skips_a_minor_version_is_not_started(triad, tmp_path):
     third.command += ["--etcd-program", program]
     started = members(third)
     third.restart()
-    wait_until(lambda: "its program is etcd 3.99.1, they run 3." in third.warnings(), "the cause")
+    cause = "3.99.1 is installed, but the other members run 3."
+    wait_until(lambda: cause in third.warnings(), "the cause")
     assert members(third) == started
     assert triad.take().status == 201
     program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
