@@ -10,6 +10,8 @@ from palclient import models, user_messages
 from palclient.cli import main
 from palclient.cli.lmstat import format_report
 from palclient.core import error_messages
+from palserver.cli import report
+from palserver.history import page
 from palserver.model import matched_text
 from palserver.model.long_poll import MasterRedirectInfo
 from palserver.model.problems import PROBLEMS
@@ -28,7 +30,7 @@ def test_the_text_that_other_releases_match_is_unchanged():
         "NO_QUORUM_TITLE": "This node has no quorum",
         "NO_MASTER": "No master",
         "NO_MASTER_TITLE": "The triad has no master",
-        "LOG_PARTNER": "Connected to",
+        "LOG_PEER_CONNECTED": "Connected to",
         "LOG_MASTER": "CONNECTED, master is",
         "LOG_LISTENING": "listens on",
         "UNKNOWN_COMMAND": "does not know",
@@ -51,7 +53,8 @@ def test_the_text_that_other_releases_match_is_unchanged():
     [
         ("palclient", "PROXY_LOGIN_DETAIL LOCAL_NETWORK_DETAIL UNRESOLVED_DETAIL DAEMON_PREFIX"),
         ("palclient", "NO_RESPONSE_DETAIL UNKNOWN_ISSUER_DETAIL SHORT_TIMEOUT_DETAIL"),
-        ("palserver", "LOG_PARTNER LOG_MASTER LOG_LISTENING UNKNOWN_COMMAND _STILL_INSTALLED"),
+        ("palserver", "LOG_PEER_CONNECTED LOG_MASTER LOG_LISTENING"),
+        ("palserver", "UNKNOWN_COMMAND _STILL_INSTALLED"),
     ],
 )
 def test_a_shared_text_is_used_by_its_writer_and_its_reader(package, names):
@@ -59,6 +62,19 @@ def test_a_shared_text_is_used_by_its_writer_and_its_reader(package, names):
     code = "\n".join(path.read_text("utf-8") for path in (ROOT / package).rglob("*.py"))
     code = re.sub(r"from \S+ import (\([^)]*\)|.*)", "", code)
     assert not [name for name in names.split() if len(re.findall(rf"\b{name}\b(?! = )", code)) < 2]
+
+
+def test_an_html_report_has_the_title_that_allows_overwriting_it(tmp_path):
+    """Do not update the title: every release recognizes an earlier report by it."""
+    title = "<title>Use of seats</title>"
+    assert title in page._HEAD
+    path = tmp_path / "seats.html"
+    path.write_text(page._HEAD, "utf-8")
+    report._check_safe_to_overwrite(path)
+
+    path.write_text(page._HEAD.replace(title, "<title>Other</title>"), "utf-8")
+    with pytest.raises(palclient.ConfigError, match="not an earlier report"):
+        report._check_safe_to_overwrite(path)
 
 
 def test_the_client_recognizes_the_servers_refusals():
