@@ -101,7 +101,7 @@ def test_the_term_exceeds_the_stored_term_of_former_servers(site):
 @pytest.mark.parametrize("site", ["moved-served"], indirect=True)
 def test_a_start_warns_of_dropping_a_feature_that_was_in_use(site):
     site.license.write_text(site.license.read_text().partition("FEATURE G")[0])
-    assert "Programs would lose G" in " ".join(site.start().warnings("files"))
+    assert "Applications would lose G" in " ".join(site.start().warnings("files"))
 
 
 @pytest.mark.parametrize("has_vote, secondary_serves", [("false", True), ("true", False)])

@@ -94,7 +94,7 @@ def test_a_released_client_shows_that_a_line_is_not_served(commit, tmp_path):
         server.write_license(F="permanent 3 USER_BASED")
         said = released(commit).run("denied", server.start().servername, "F")
     assert "does not serve" in said
-    assert "log says why" in said
+    assert "server's log" in said
 
 
 @pytest.mark.slow

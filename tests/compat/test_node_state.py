@@ -86,7 +86,8 @@ def die(*arguments):
 
 exec(f"{sys.argv[2]} = die")
 folder = Path(sys.argv[1])
-disk = storage.Storage(folder, cluster=storage.cluster_of(folder), boot="next", fsync=True)
+cluster = storage.read_cluster_id(folder)
+disk = storage.NodeStorage(folder, cluster=cluster, boot="next", fsync=True)
 disk.save_ballot(disk.load().ballot)
 disk.open_log()
 """
@@ -97,9 +98,9 @@ disk.open_log()
     [
         "migration.write_all",
         "Path.replace",
-        "migration.flush_folder",
+        "migration.fsync_directory",
         "storage.write_all",
-        "storage.Storage.open_log",
+        "storage.NodeStorage.open_log",
     ],
 )
 def test_a_kill_during_the_migration_loses_nothing(step, folder, tmp_path):
@@ -140,7 +141,7 @@ def test_a_full_disk_leaves_the_old_state(folder, monkeypatch):
         raise OSError(errno.ENOSPC, "No space")
 
     monkeypatch.setattr(os, "fsync", fail)
-    assert_refused(folder, "cannot be converted from format 1: No space")
+    assert_refused(folder, "Cannot migrate .* from format 1: No space")
 
 
 def test_altered_or_foreign_state_is_not_migrated(folder):
@@ -148,13 +149,13 @@ def test_altered_or_foreign_state_is_not_migrated(folder):
     assert_refused(folder, "belongs to cluster", "other")
     log = folder / "table.log"
     log.write_bytes(log.read_bytes().replace(b"pc1", b"pc2", 1))
-    assert_refused(folder, "line 3 does not fit")
+    assert_refused(folder, "line 3 has an invalid checksum")
 
 
 @pytest.mark.parametrize("name", ["ballot.json", "table.log"])
 def test_newer_state_is_refused_and_untouched(name, folder):
     """Also when it is the only file."""
     change_header(folder / name, format=FORMAT + 1)
-    assert_refused(folder, f"has format {FORMAT + 1}, of another version")
+    assert_refused(folder, f"has format {FORMAT + 1}, but this version")
     (folder / ({"ballot.json", "table.log"} - {name}).pop()).unlink()
-    assert_refused(folder, f"has format {FORMAT + 1}, of another version")
+    assert_refused(folder, f"has format {FORMAT + 1}, but this version")

@@ -82,7 +82,7 @@ def test_a_server_of_0_3_0_keeps_a_new_one_from_its_license(tmp_path):
         old.license.write_text(signed(PUBLISHER, head, f"FEATURE F {old.vendor} 1.0 permanent 1"))
         install(TODAY, old.start())
         done = attempt(old, "run", "--license", old.license, "--state-dir", tmp_path / "second")
-    assert "already serves this license" in done.stderr
+    assert "already serving this license" in done.stderr
 
 
 def test_a_server_of_0_3_0_serves_a_new_order_beside_an_ended_supersede_line(tmp_path):

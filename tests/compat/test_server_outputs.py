@@ -161,7 +161,8 @@ def observe_single(source, folder, pages):
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
             seen[line] = of_command(server, line)
         seen["csv"] = set(of_table(administer(server, "report", "--csv", "-")))
-        seen["text"] = set(re.findall(r"By \w+|[a-z]{4,}", administer(server, "report")))
+        _title, _, tables = administer(server, "report").partition("\n")
+        seen["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
         for _ in range(2):
             administer(server, "report", "--csv", "a.csv")
             administer(server, "report", "--html", "a.html")
@@ -208,7 +209,7 @@ def observe_triad(source, successor, folder, expected):
         facts = fill(triad)
         first, *others = sorted(triad.nodes, key=lambda node: node is master)
         first.stop()
-        if (source.folder / "palserver/triad/health_exchange.py").exists():
+        if source == TODAY or source in map(released, SITE_RELEASES):
             wait_until(lambda: has_warning(triad), "a server tells that another is down")
         for node in others:
             node.stop()

@@ -69,7 +69,7 @@ def test_a_unit_with_a_settings_file_continues_with_all_that_the_server_knew(sto
     unit = (stored / "palserver.service").read_text().replace("/FOLDER", str(server.folder))
     server.command[2:] = command_of(unit, "ExecStart")[3:]
     server.start()
-    for words in ("1 present holder of F would be denied", "not signed with the publisher's key"):
+    for words in ("1 current holder of F would be denied", "no longer signed with the same"):
         wait_until(lambda words=words: words in server.warnings(), words, LIMIT_S)
 
     renewed = server.ask("POST", "/v1/renewals", {"ids": [facts["grown"], facts["guest"]]})

@@ -13,12 +13,16 @@ from palclient.released_texts import RELEASED_IDS
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
 
-INCIDENTAL = {package: set() for package in PACKAGES} | {
+INCIDENTAL = {
     "palclient": {"keeper", "leases", "turn"}  # the names of private attributes
     | {"PySide6.QtCore"}  # built from the name of the binding
     | {"Other", "look"}  # the private names of a ttk style and of a background call
     | {"mark", "says"}  # the names of groups in regular expressions
-    | {"comma", "semicolon", "does"}  # words that were inserted into sentences
+    | {"comma", "semicolon", "does"},  # words that were inserted into sentences
+    "palserver": {"Entry", "changed", "place"}  # the names of a private class and attributes
+    | {"found"}  # a variable in a console template
+    | {"back", "Programs"},  # words that were inserted into sentences
+    "fakeserver": {"nothing"},  # a word that was inserted into a sentence
 }
 """Strings that only happen to be spelled like a word of the manual: no user could see or type them.
 

@@ -22,8 +22,13 @@ source, target = released(sys.argv[1]), STORED / sys.argv[1] / "site"
 # Thousands of desktops on TLS have the same effect.
 WITH_GROWN_TTL = """
 import sys, palserver.cli
-from palserver.serving.growing_ttl import GrowingTtl
-GrowingTtl.grown_s = property(lambda _: 600.0, lambda *_: None)
+fixed_ttl = property(lambda _: 600.0, lambda *_: None)
+try:
+    from palserver.serving.growing_ttl import GrowingTtl  # releases up to b1775fb5
+    GrowingTtl.grown_s = fixed_ttl
+except ModuleNotFoundError:
+    from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
+    AdaptiveLeaseTtl.extended_ttl_s = fixed_ttl
 sys.exit(palserver.cli.main())
 """
 SETTINGS = {

@@ -105,7 +105,7 @@ def test_everything_works_with_the_keyboard(page: Any, triad: FakeTriad) -> None
                 return
         raise AssertionError(f"Tab does not reach {name!r}")
 
-    press("Faults at all nodes…")
+    press("Faults on all nodes…")
     press("latency")
     # A needed setting is missing, so the form stays and its field has the focus.
     page.keyboard.type("0.01")
@@ -123,7 +123,7 @@ def test_everything_works_with_the_keyboard(page: Any, triad: FakeTriad) -> None
 def test_every_fault_has_a_button(page: Any) -> None:
     """Made from the catalog."""
     card(page, "tertiary").get_by_role("button", name="Faults…").click()
-    dialog = page.get_by_role("dialog", name="Faults of the tertiary")
+    dialog = page.get_by_role("dialog", name="Faults on the tertiary")
     names = {name for name in FAULTS if dialog.get_by_role("button", name=name, exact=True).count()}
     assert {FAULTS[name] for name in names} == set(FAULTS.values())
     dialog.get_by_role("button", name="disk_full").click()
@@ -133,9 +133,9 @@ def test_every_fault_has_a_button(page: Any) -> None:
 
 def test_links_pools_and_refusals(page: Any) -> None:
     """A link is cut and restored, a pool filled and freed, and a refused command explained."""
-    page.get_by_role("button", name="Cut the link of primary and tertiary").click()
-    page.get_by_role("button", name="Restore the link of primary and tertiary").click()
-    page.get_by_role("button", name="Cut the link of primary and tertiary").wait_for()
+    page.get_by_role("button", name="Cut the link between primary and tertiary").click()
+    page.get_by_role("button", name="Restore the link between primary and tertiary").click()
+    page.get_by_role("button", name="Cut the link between primary and tertiary").wait_for()
     fill = page.get_by_role("row", name="FLOW_3D").get_by_role("button", name="fill")
     fill.click()
     page.get_by_text("120 of 120").wait_for()

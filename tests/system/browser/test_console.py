@@ -101,17 +101,17 @@ def test_a_day_at_the_helpdesk(page, server):
     page.get_by_role("link", name="Overview").click()
     page.get_by_role("link", name=f"Free the seat of {HOSTILE}").click()
     page.get_by_role("button", name="Free the seat").click()
-    sees(page, "has lost 3 seats of F")
+    sees(page, "Released 3 seats of F")
     assert not server.renews(held)
 
     server.write_license(F="permanent 8")
     page.get_by_role("link", name="Reread").click()
     page.get_by_role("button", name="Reread now").click()
-    sees(page, "The files are in force")
+    sees(page, "The files have been reloaded")
     assert server.pool()["total"] == 8
 
     page.get_by_role("link", name="Usage").click()
-    page.get_by_role("img", name="Peak use of each day").wait_for()
+    page.get_by_role("img", name="Daily peak usage").wait_for()
     assert fits(page)
     with page.expect_download() as saved:
         page.get_by_role("button", name="Download CSV").click()
@@ -216,14 +216,14 @@ def test_open_pages_follow_a_failover(page, browser, triad):
         lost.set_default_timeout(90_000)
         visit(lost, primary)
         primary.kill()
-        sees(lost, "This server does not answer.")
+        sees(lost, "This server is not responding.")
         page.get_by_role("article", name="secondary").get_by_text("master").wait_for()
-        page.get_by_role("article", name="primary").get_by_text("not heard").wait_for()
+        page.get_by_role("article", name="primary").get_by_text("unreachable").wait_for()
         triad.take(user=HOSTILE)
         sees(page, HOSTILE)
         triad.start(primary)
         sees(lost, "2 of 5")
-        lost.get_by_text("This server does not answer.").wait_for(state="hidden")
+        lost.get_by_text("This server is not responding.").wait_for(state="hidden")
 
 
 @pytest.mark.skipif("PALCLIENT_REWRITE" not in os.environ, reason="PALCLIENT_REWRITE is not set")

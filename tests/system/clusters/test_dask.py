@@ -233,7 +233,7 @@ def test_a_client_is_told_why_its_workers_get_no_seat(triad: FakeTriad) -> None:
     from palclient.integrations.dask import SeatPlugin
 
     with cluster(1) as client:
-        with pytest.raises(CheckoutDenied, match="No license names the feature 'RUSK'"):
+        with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
             client.register_plugin(SeatPlugin("RUSK", servers=triad.servername))
         with pytest.raises(NoServerReachable):
             client.register_plugin(SeatPlugin(FEATURE, servers="1@127.0.0.1", timeout=0.1))

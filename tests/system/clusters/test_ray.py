@@ -160,7 +160,7 @@ def test_tasks_share_the_seats_of_a_budget(triad: FakeTriad) -> None:
     assert in_use(triad) == 0
     with pytest.raises(LeaseLost, match="cannot get a seat: the budget was closed"):
         ray.get(task.remote(budget))
-    with pytest.raises(CheckoutDenied, match="No license names the feature 'RUSK'"):
+    with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
         SeatBudget("RUSK", 2, servers=triad.servername)
 
 

@@ -53,10 +53,10 @@ def test_a_second_address_is_named_and_the_advice_lets_the_triad_form(tmp_path):
             assert all(each.is_running for each in servers), [each.said for each in servers]
             return "".join(each.said for each in servers)
 
-        cause = f"lic1.example. refuses a member that connects from {second[1][0]}, {second[2][0]}"
+        cause = f"lic1.example. is rejecting connections from {second[1][0]}, {second[2][0]}"
         wait_until(lambda: cause in said(), "the cause is named", LIMIT_S)
         assert "CONNECTED" not in said()
         for machine in machines:
             machine.write_hosts(first + second)
         wait_until(lambda: "CONNECTED" in said(), "the triad forms", LIMIT_S)
-        wait_until(lambda: "etcd warnings are over" in servers[0].said, "no warning", LIMIT_S)
+        wait_until(lambda: "etcd warnings have cleared" in servers[0].said, "no warning", LIMIT_S)

@@ -93,7 +93,7 @@ def test_it_finds_etcd_beside_itself(bundle, tmp_path):
         assert "Would serve" in run(bundle / "palserver", "check", *flags)
         assert "\netcd 3." in (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
         (bundle / "etcd").unlink()
-    assert f"neither in {bundle} nor" in run(bundle / "palserver", "check", *flags, code=2)
+    assert f"not found in {bundle} or" in run(bundle / "palserver", "check", *flags, code=2)
     (bundle / "etcd").touch(0o755)
     assert "Would serve" in run(bundle / "palserver", "check", *flags)
 
