@@ -152,7 +152,7 @@ def test_two_servers_that_do_not_reach_each_other_are_named(triad: FakeTriad) ->
 def test_a_server_without_a_quorum_is_asked_why(triad: FakeTriad) -> None:
     """Its status does not tell that its disk is full."""
     triad.tertiary.disk_full()
-    assert "The disk of this node is full" in str(doctor(servers=triad.servername))
+    assert "node's disk is full" in str(doctor(servers=triad.servername))
 
 
 CONFIGURATIONS: dict[str, tuple[str, str, str]] = {
@@ -213,7 +213,7 @@ def test_a_server_without_a_quorum_is_asked_over_tls(tmp_path: Path, monkeypatch
         triad.wait_until_serving(45)
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
-        wait_until(lambda: "disk of this node is full" in str(doctor(ini=ini)), "it gives a reason")
+        wait_until(lambda: "node's disk is full" in str(doctor(ini=ini)), "it gives a reason")
 
 
 def test_a_server_without_a_port_was_searched_on_ten() -> None:

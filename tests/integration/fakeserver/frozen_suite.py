@@ -38,7 +38,7 @@ def fail_over(triad):
             assert triad.wait_for_master(LIMIT_S) is triad.secondary
             with pytest.raises(SeatsTaken):
                 client.checkout("F", wait=0.1)
-        with pytest.raises(FakeTriadError, match="still runs"):
+        with pytest.raises(FakeTriadError, match="still running"):
             triad.secondary.wait_down(0.05)
         triad.tertiary.pause()
         triad.tertiary.resume()

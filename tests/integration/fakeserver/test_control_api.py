@@ -144,7 +144,7 @@ def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control:
         (400, "PUT /nodes/primary/faults/slow", b"{", "not JSON"),
         (400, "PUT /nodes/primary/faults/slow", b"[" * 60_000, "not JSON"),
         (400, "PUT /nodes/primary/faults/slow", b"[]", "not a JSON object"),
-        (400, "PUT /links/primary/primary", None, "two ends"),
+        (400, "PUT /links/primary/primary", None, "two different nodes"),
         (400, "PUT /links/primary/nobody", None, "There is no 'nobody'"),
         (400, "PUT /links/primary/secondary", {"one_way": 1}, "one_way"),
         (400, "PUT /faults/fill", {}, "fill needs feature"),

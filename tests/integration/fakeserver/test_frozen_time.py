@@ -31,7 +31,7 @@ def test_nodes_in_this_process_elect_a_master_and_waits_time_out():
         triad.wait_for_master(LIMIT_S)
         triad.primary.kill()
         assert triad.wait_for_master(LIMIT_S) is triad.secondary
-        with pytest.raises(FakeTriadError, match="still runs"):
+        with pytest.raises(FakeTriadError, match="still running"):
             triad.secondary.wait_down(0.01)
         triad.secondary.kill()
         with pytest.raises(NotServing):
@@ -44,7 +44,7 @@ def test_a_process_that_does_not_stop_is_killed(monkeypatch):
     settings = SimpleNamespace(role="primary", failover_s=0.01)
     node = subprocess_node.SubprocessNode(settings, None, spawner=None, reaper=None)
     node._process = process = Mock(**{"poll.side_effect": [None] * 100})
-    with pytest.raises(FakeTriadError, match="was killed: it did not stop"):
+    with pytest.raises(FakeTriadError, match=r"did not stop .* was killed"):
         node.stop()
     process.kill.assert_called_once()
 

@@ -210,12 +210,12 @@ def test_a_command_sent_while_a_node_ends_completes(
         process: Any = triad.tertiary._process
         with monkeypatch.context() as patch:
             if comes == "late":
-                patch.setattr(process._scheduler, "put", on_the_way.append)
+                patch.setattr(process._scheduler, "enqueue", on_the_way.append)
             number = process.send("settle", limit_s=LIMIT_S)  # a single node never settles
         triad.tertiary.kill()
         for each in on_the_way:
             process._scheduler.call_soon(each)
-        with pytest.raises(FakeTriadError, match="has ended"):
+        with pytest.raises(FakeTriadError, match="has exited"):
             process.receive(number)
 
 
@@ -289,7 +289,7 @@ def test_an_invalid_folder_is_reported_before_any_node_starts(
     """The error names the folder and the reason."""
     (tmp_path / "file").write_text("", encoding="ascii")
     with (
-        pytest.raises(FakeTriadError, match=r"^The state cannot be kept in .*file.state: "),
+        pytest.raises(FakeTriadError, match=r"^Cannot create the state directory .*file.state: "),
         FakeTriad(features={"X": 2}, in_process=in_process, state_dir=tmp_path / "file" / "state"),
     ):
         pass

@@ -84,7 +84,7 @@ def test_a_frozen_program_starts_no_process(
     executable, log = stub(tmp_path, "python3")
     monkeypatch.setattr(sys, "executable", str(executable))
     monkeypatch.setattr(sys.modules[place], name, True, raising=False)
-    with pytest.raises(FakeTriadError, match="this program is frozen"):
+    with pytest.raises(FakeTriadError, match="application is frozen"):
         FakeTriad(features={"X": 1}).__enter__()
     assert starts(log) == 0
 

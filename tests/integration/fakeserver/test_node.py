@@ -315,7 +315,7 @@ def test_no_reply_is_sent_after_a_failed_write(tmp_path: Path) -> None:
             end = await driver.wait_halted()
             assert (end.exit_code, end.reason.partition(":")[0]) == (
                 1,
-                "The state cannot be written",
+                "Cannot write the node's state",
             )
 
     asyncio.run(main())
@@ -342,7 +342,7 @@ def test_a_node_stops_on_an_internal_error(
             assert (await client.ask("GET", "/v1/usage"))[0] == 503
             end = await driver.wait_halted()
             assert end.exit_code == 1
-            assert "defect" in end.reason
+            assert "a bug" in end.reason
 
     asyncio.run(main())
     assert "a defect" in caplog.text
@@ -626,10 +626,10 @@ def test_a_plain_request_over_the_limit_is_refused() -> None:
     replies: list[codec.Reply] = []
 
     class Nobody:
-        def begin(self, call: ClientCall, _respond: object) -> Callable[[], None]:
+        def submit(self, call: ClientCall, _respond: object) -> Callable[[], None]:
             raise AssertionError(call)
 
-        def call_peer(self, message: Message) -> Message:
+        def handle_peer_request(self, message: Message) -> Message:
             raise AssertionError(message)
 
         def node_info(self) -> dict[str, object]:

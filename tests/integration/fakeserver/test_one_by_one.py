@@ -121,7 +121,7 @@ def test_servers_of_different_authorities_are_told(tmp_path: Path) -> None:
     ports = free_ports(3)
     given = {role: certificate(tmp_path, role, trustme.CA(), "127.0.0.1") for role in ROLES[:2]}
     with nodes(tmp_path, ports, given, {}):
-        wait_for_log(tmp_path / "primary", f"TLS to {ports[1]}@127.0.0.1 fails: ")
+        wait_for_log(tmp_path / "primary", f"TLS connection to {ports[1]}@127.0.0.1 failed: ")
 
 
 def test_servers_sign_with_the_keys_that_the_publisher_has_licensed(

@@ -213,7 +213,7 @@ def test_few_pages_can_be_open_and_a_closed_one_makes_room(control: Control) -> 
         assert [page.status for page in pages] == [200] * MAX_STREAMS
         assert ask(control, "GET", "/control/events") == (
             503,
-            {"status": 503, "detail": "Too many pages are open. Close one."},
+            {"status": 503, "detail": "Too many dashboards are open. Close one and try again."},
         )
         pages[0].close()
 

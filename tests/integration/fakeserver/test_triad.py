@@ -408,8 +408,8 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         ({"features": {"X": 10**12, "Y": 2}}, "1000000000002 seats"),
         ({"hosts": ("127.0.0.1", "127.0.0.1", "192.0.2.1")}, "got '192.0.2.1'"),
         ({"ports": (1, 2)}, "3 hosts and 3 ports"),
-        ({"start": ("primary", "primary")}, "each once"),
-        ({"start": ("first",)}, "start must name roles"),
+        ({"start": ("primary", "primary")}, "distinct roles"),
+        ({"start": ("first",)}, "start must be a list of distinct roles"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -434,7 +434,7 @@ def test_missing_packages_are_reported_with_the_extra_that_installs_them() -> No
         timeout=LIMIT_S,
         check=False,
     )
-    assert "The fake triad needs h11" in done.stderr
+    assert "The fake triad requires h11" in done.stderr
     assert done.stderr.endswith("pip install h11\n")
 
 

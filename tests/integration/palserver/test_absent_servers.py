@@ -22,7 +22,7 @@ from tests.support.servers import HOST, PalServer
 
 
 def asked(port, *, features=("F",), has_tls=False):
-    """Return an `AbsentServers` that has asked the server ``old``."""
+    """Return a `MissingServerProber` that has asked the server ``old``."""
     made = missing_servers.MissingServerProber()
     made.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}
     made.features, made.has_tls = features, has_tls
@@ -70,14 +70,14 @@ def test_the_administrator_is_told_on_whose_word_a_new_triad_waits(server):
     said = explain_blocked_election(
         ClusterState(local=own), {"old": "27000@lic1"}, asked(server.port)
     )
-    assert f"http://{HOST}:{server.port} has answered as {server.status()['node']}" in said
-    assert "If that is not your server, correct the host" in said
+    assert f"http://{HOST}:{server.port} responded as {server.status()['node']}" in said
+    assert "If that is not your server, fix its SERVER line" in said
 
 
 def test_a_triad_holds_back_only_for_a_valid_license_of_its_features(server):
     server.start()
     found = asked(server.port)
-    assert (found.standalone_tracker.servers, found.lone_term) == (
+    assert (found.standalone_tracker.servers, found.max_standalone_term) == (
         {"old": server.status()["node"]},
         1,
     )

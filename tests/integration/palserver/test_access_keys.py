@@ -62,7 +62,7 @@ def test_a_change_of_keys_is_announced_and_recorded(server, keys):
     assert ("Access keys:" in unchanged.stdout, "without TLS" in unchanged.stderr) == (False, True)
     keys.write_text(f"{NEW}\n{NEW}2")
     for command in (*check, "--access-keys", keys), ["reread"], ["events"]:
-        assert "Access keys: 2 new, 1 gone." in server.command(*command).stdout
+        assert "Access keys: 2 new, 1 removed." in server.command(*command).stdout
 
 
 def test_the_events_tell_a_missing_key_from_a_wrong_one(server, keys):
@@ -77,11 +77,14 @@ def test_the_events_tell_a_missing_key_from_a_wrong_one(server, keys):
     "text, words",
     [
         (None, "cannot be read"),
-        ("# only a comment here\n", "has no access key"),
+        ("# only a comment here\n", "contains no access keys"),
         (f"{OLD}\nsecret-01234567\n", "line 2: an access key must have at least 16"),
-        ("secret-0123456789 # office\n", "line 1: an access key must be one word"),
-        ("LICENSE_ACCESS_KEY=secret-0123456789\n", "line 1: an access key must stand alone"),
-        ('"secret-0123456789"\n', "line 1: an access key must stand alone"),
+        ("secret-0123456789 # office\n", "line 1: an access key may contain only ASCII"),
+        (
+            "LICENSE_ACCESS_KEY=secret-0123456789\n",
+            "line 1: an access key must not be quoted or prefixed",
+        ),
+        ('"secret-0123456789"\n', "line 1: an access key must not be quoted or prefixed"),
     ],
 )
 def test_a_file_without_good_keys_is_refused(server, tmp_path, text, words):

@@ -33,7 +33,7 @@ def test_reread_keeps_holders_and_refuses_bad_files(server):
     server.write_license(F="permanent 2", G="permanent 1")
     server.options.write_text("EXCLUDE G\n")
     refused = server.command("reread")
-    assert (refused.returncode, "old files stay in force" in refused.stderr) == (2, True)
+    assert (refused.returncode, "previous one remains active" in refused.stderr) == (2, True)
     assert server.pool()["total"] == 3
     server.options.write_text("EXCLUDE G USER bob\n")
     assert json.loads(server.command("reread", "--json").stdout)["features"] == {"F": 2, "G": 1}
@@ -51,7 +51,7 @@ def test_sighup_rereads(server):
     """A file that is still being copied is refused."""
     server.start().license.write_text("")
     server.process.send_signal(signal.SIGHUP)
-    server.wait_for_log("old files stay in force")
+    server.wait_for_log("previous one remains active")
     server.write_license(F="permanent 9")
     server.process.send_signal(signal.SIGHUP)
     wait_until(lambda: server.pool()["total"] == 9, "the new license")
@@ -104,7 +104,7 @@ def test_a_command_needs_the_secret_of_the_state_folder(server):
 def test_the_end_of_a_license(server, capsys):
     """It is announced everywhere, and held seats outlast it by 24 hours."""
     last = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(days=20)
-    end_s, words = last.timestamp() + DAY_S, f"A license of F expires on {last:%Y-%m-%d}"
+    end_s, words = last.timestamp() + DAY_S, f"A license for F expires on {last:%Y-%m-%d}"
     server.write_license(F=f"{last:%d-%b-%Y} 3", G=f"{last + timedelta(days=12):%d-%b-%Y} 3")
     held = server.start("--ttl", DAY_S, ahead_s=0).take().body["id"]
     assert f"WARNING: {words}" in server.log
@@ -117,7 +117,7 @@ def test_the_end_of_a_license(server, capsys):
     for _ in range(30):  # each step is shorter than the ttl
         server.execute(f"ahead_s += {left_s / 30}")
         assert server.renews(held)
-    server.wait_for_log("A license of F expired")
+    server.wait_for_log("A license for F expired")
     assert (server.renews(held), server.take().problem) == (True, "expired")
     server.execute("ahead_s += 600")
     wait_until(lambda: not server.renews(held), "the cutoff")
@@ -171,7 +171,7 @@ def test_a_year_passes(server):
     """Logs rotate, old history goes, and so does a borrowed seat."""
     server.start("--ttl", 1, ahead_s=0).take(user="early", for_s=DAY_S)
     server.execute("import logging; logging.root.handlers[0].maxBytes = 200")
-    server.execute("palserver.state_dir.debug_log.LIMIT_BYTES = 200; ahead_s += 2 * 86_400")
+    server.execute("palserver.state_dir.debug_log.MAX_FILE_BYTES = 200; ahead_s += 2 * 86_400")
     server.wait_for_log('IN: "F" early')
     for _ in range(36):
         server.execute(f"ahead_s += {10 * DAY_S}")

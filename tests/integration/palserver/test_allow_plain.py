@@ -36,7 +36,7 @@ def test_tls_is_turned_on_step_by_step_and_no_program_loses_its_seat(server, tmp
         server.kill()
         server.start("--ttl", 15, *flags, "--allow-plain")
         wait_until(lambda: "1 client is still connected without TLS" in warning(server), "a count")
-        server.wait_for_log(f"The client at {HOST} uses no TLS.")
+        server.wait_for_log(f"The client at {HOST} is not using TLS")
 
         ini.write_text(f"{ini.read_text()}TLS=yes\nCAFILE={ca_file}\n")
         new = stack.enter_context(Client(ini=ini, on_event=events.append))
@@ -44,7 +44,7 @@ def test_tls_is_turned_on_step_by_step_and_no_program_loses_its_seat(server, tmp
         assert "1 client is" in warning(server)
         assert old_lease.valid
         old.close()
-        wait_until(lambda: "no client without TLS since" in warning(server), "the last has left")
+        wait_until(lambda: "no clients without TLS since" in warning(server), "the last has left")
         assert server.log.count("--allow-plain is set") <= 1
 
         server.kill()
@@ -85,7 +85,7 @@ def test_a_client_may_be_slow_to_begin_but_not_silent(server, tmp_path):
         trust.wrap_socket(encrypted, server_hostname=HOST).close()
         wait_until(lambda: "no client" in warning(server), "a monitor is not counted")
     server.connect().close()
-    server.execute("palserver.web.connections.REQUEST_S = 0.2")
+    server.execute("palserver.web.connections.REQUEST_TIMEOUT_S = 0.2")
     with server.connect() as silent:
         silent.settimeout(LIMIT_S)
         assert silent.recv(1) == b""

@@ -85,9 +85,9 @@ def test_check_uses_the_settings_of_the_running_server(server, command):
     certificate(server)
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\nttl = 50\n")
     code, said = command("check", "--config", ini, *state)
-    assert (code, "Waits for a restart: ttl, from the default to 50." in said) == (0, True)
-    assert "Waits for a restart: tls-cert, from" in said
-    assert f"does not read {ini}" in said
+    assert (code, "Requires a restart: ttl, from the default to 50." in said) == (0, True)
+    assert "Requires a restart: tls-cert, from" in said
+    assert f"not configured to read {ini}" in said
     assert "restart" not in command("reread", *state)[1]
     with socket.create_server((HOST, 0)) as taken:
         code, said = command("check", "--listen", f"{HOST}:{taken.getsockname()[1]}", *state)
@@ -109,12 +109,12 @@ def test_check_says_whom_a_restart_with_or_without_tls_would_lock_out(server, co
     pem = certificate(server)
     assert "After a restart" not in check(tls, "allow-plain = yes")[1]
     code, said = check(tls)
-    assert (code, "After a restart, clients without TLS cannot connect" in said) == (0, True)
+    assert (code, "After a restart, clients without TLS will be locked out" in said) == (0, True)
 
     server.kill()
     server.start("--tls-cert", pem, "--allow-plain")
     assert "After a restart" not in check(tls)[1]
-    assert "After a restart, clients with TLS=yes cannot connect" in check()[1]
+    assert "After a restart, clients with TLS=yes will be locked out" in check()[1]
     with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
         assert "1 client is still connected without TLS" in check(tls)[1]
 
@@ -126,7 +126,7 @@ def test_reread_takes_the_settings_file_as_check_does(server, command):
     ini.write_text(f"{settings}warn-days = 5\n")
     other = write(server, "other.ini", ini.read_text())
     code, said = command("reread", "--config", other)
-    assert (code, f"does not read {other}" in said, f"but {ini}" in said) == (2, True, True)
+    assert (code, f"does not read {other}" in said, f"It reads {ini}" in said) == (2, True, True)
     (link := ini.with_name("link.ini")).symlink_to(ini)
     code, said = command("reread", "--config", link)
     assert (code, "Changed: The setting warn-days" in said) == (0, True)
@@ -140,7 +140,7 @@ def test_the_server_is_found_though_its_file_now_names_another_state_folder(
     server.start("--config", ini)
     ini.write_text(f"{ini.read_text()}state-dir = new\nttl = 50\n")
     for name in "check", "reread":
-        assert "Waits for a restart: ttl" in command(name, "--config", ini)[1]
+        assert "Requires a restart: ttl" in command(name, "--config", ini)[1]
     other = write(server, "other.ini", ini.read_text())
     assert "No palserver is running" in command("reread", "--config", other)[1]
 
@@ -152,12 +152,12 @@ def test_an_edit_from_one_own_state_folder_to_another_is_warned_of(server, comma
     server.start("--config", ini, has_own_flags=False)
     ini.write_text(settings.format("new"))
     code, said = command("check", "--config", ini)
-    assert (code, "would begin without its seats and history" in said) == (0, True)
+    assert (code, "leave its checkouts and history behind" in said) == (0, True)
     code, said = command("reread", "--config", ini)
-    assert (code, "name the earlier folder with --state-dir" in said) == (5, True)
+    assert (code, "old directory with --state-dir" in said) == (5, True)
     for words in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
         code, said = command(*words, "--state-dir", server.state)
-        assert (code, "do not follow to the new state-dir" in said) == (0, True)
+        assert (code, "not moved to the new state-dir" in said) == (0, True)
         assert "has no effect" not in said
     # This is what a server leaves in the moment between its lock and its first answer.
     (new := ini.with_name("new")).mkdir()
@@ -177,8 +177,8 @@ def test_check_tries_rules_on_the_holders_and_warns_of_keys_without_tls(server, 
     server.options.write_text("EXCLUDE F USER ann\n")
     keys = write(server, "keys.txt", "0123456789abcdef\n")
     code, said = command("check", "--access-keys", keys, "--state-dir", server.state)
-    assert (code, "1 present holder of F would be denied" in said) == (0, True)
-    assert "Access keys travel without TLS" in said
+    assert (code, "1 current holder of F would be denied" in said) == (0, True)
+    assert "Access keys are sent without TLS" in said
 
 
 def test_reread_does_not_pretend_to_load_settings_into_a_server_with_flags(server, command):
@@ -197,7 +197,10 @@ def test_an_installation_warns_of_allow_plain_without_a_certificate(server, comm
 def test_an_installation_warns_of_a_misplaced_key_and_never_shows_it(server, command):
     install, key = ["service", "--install", "--license", server.license], "5d1e" * 8
     first, second = command(*install, "--alias", key)[1], command(*install)[1]
-    assert ("looks like a key" in first, "go: --alias ***" in second) == (True, True)
+    assert ("looks like a key" in first, "removes these settings: --alias ***" in second) == (
+        True,
+        True,
+    )
     assert key not in first + second
 
 
@@ -215,7 +218,7 @@ def test_check_uses_the_rights_of_the_running_server(server, command, tmp_path):
     rules.unlink()
     (new := tmp_path / "new.lic").write_text(server.license.read_text().replace(" 3 ", " 4 "))
     code, said = command("check", "--license", new, *state)
-    assert (code, "to 4 seats" in said, "could not use this" in said) == (0, True, True)
+    assert (code, "to 4 seats" in said, "could not use these files" in said) == (0, True, True)
 
 
 @pytest.mark.usefixtures("systemctl")
@@ -224,9 +227,9 @@ def test_an_installation_names_the_settings_that_go(server, command):
     order = write(server, "2.lic", server.license.read_text().replace("FEATURE F", "FEATURE G"))
     install = ["service", "--install", "--license", server.license]
     flags = ["--license", order, "--access-keys", keys, "--user=nobody", "--ttl", 50]
-    assert "go:" not in command(*install, *flags)[1] + command(*install, *flags, "--ttl", 60)[1]
+    assert "removes" not in command(*install, *flags)[1] + command(*install, *flags, "--ttl", 60)[1]
     before = unit()
-    assert "go:" in command("service", "--license", server.license)[1]
+    assert "removes" in command("service", "--license", server.license)[1]
     assert unit() == before
     code, said = command(*install, "--tls-cert", certificate(server))
     gone = f"--license {order}", f"--access-keys {keys}", "--ttl 60", "--state-dir /var/lib/pal"
@@ -317,7 +320,7 @@ def test_the_earlier_unit_comes_back_if_the_new_one_does_not_start(server, syste
     assert command(*install)[0] == 0
     before = unit()
     code, said = command(*install, "--ttl", 50)
-    assert (code, "is back, and runs" in said, unit()) == (1, True, before)
+    assert (code, "restored and is running" in said, unit()) == (1, True, before)
     assert [each.args[0] for each in systemctl.call_args_list[-2:]] == ["daemon-reload", "restart"]
 
 
@@ -351,7 +354,7 @@ def test_the_guide_turns_on_tls_and_loses_no_setting(server):
     held = server.start("--config", ini).take(headers=key).body["id"]
     shutil.copy(certificate(server), ini.with_name("tls.key"))
     said = type_upkeep("tls-cert", server, systemctl="echo")
-    assert ("Waits for a restart: tls-cert" in said, "restart palserver" in said) == (True, True)
+    assert ("Requires a restart: tls-cert" in said, "restart palserver" in said) == (True, True)
     server.kill()
     assert "(TLS," in server.start("--config", ini).log
     assert (server.renews(held), server.take().status) == (True, 401)
@@ -398,11 +401,11 @@ def test_windows_names_what_goes_and_puts_the_earlier_service_back(server, monke
     del sys.modules[windows_service.__name__], palserver.cli.windows_service
     monkeypatch.setattr(windows_service, "make_private", Mock())
     ini = write(server, "palserver.ini", "[palserver]\nlicense = .\n")
-    with pytest.raises(PalError, match="earlier service is back"):
+    with pytest.raises(PalError, match="previous service was restored"):
         windows_service.execute(
             palserver.cli._parse_args(["service", "--install", f"--config={ini}"])
         )
-    assert "go: --ttl 50." in capsys.readouterr().err
+    assert "removes these settings: --ttl 50." in capsys.readouterr().err
     new, back = services.configure.call_args_list
     assert without_etcd(new.args[1]).endswith(f"--config {ini} --state-dir {server.state}")
     assert (new.kwargs["account"], back.args[1], back.kwargs["account"]) == (account, old, account)

@@ -34,7 +34,7 @@ def test_the_overview_has_what_status_and_usage_have(server):
     page = Visitor(server).read()
     assert f"Single server master {server.servername}" in page
     assert "3 of 3 in use · 2 borrowed · 1 queued" in page
-    assert re.search(r"bob pc7 1.0 1 2 h \d min held .* dee pc7 .* queued, place 1", page)
+    assert re.search(r"bob pc7 1.0 1 2 h \d min held .* dee pc7 .* queued, position 1", page)
     assert re.search(r"cy laptop 1.0 2 2 h \d min borrowed until", page)
     assert f"G 1.0 7 {end:%Y-%m-%d}" in page
     assert "Install a new one, and run palserver reread." in page
@@ -66,7 +66,7 @@ def test_the_overview_and_status_show_rival_orders_line_by_line(server, capsys):
     server.start("--license", server.license.parent)
     page = Visitor(server).read()
     assert "0 of 10 in use" in page
-    assert "F 2.0 2 (of 10 that the orders share) 2098-12-31" in page
+    assert "F 2.0 2 (of 10 shared between orders) 2098-12-31" in page
     assert "upgrade.lic" not in Visitor(server).get().body
     assert cli.main(["status", "--usage", "--timeout=30", "--servers", server.servername]) == 0
     orders = "out of 10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
@@ -132,7 +132,7 @@ def test_why_was_ann_denied(server, admin):
     found = admin.read("/console/events", user="ANN", kind="denials", since="1h")
     assert re.search(r"denial F ann pc7 127.0.0.1 3 of 3 .* Held by bob@pc7 \(3 seats\)", found)
     assert "checkout F bob" not in found
-    assert "No event matches" in admin.read("/console/events", until="2020-01-01")
+    assert "No matching events" in admin.read("/console/events", until="2020-01-01")
     assert admin.get("/console/events", since="teatime").status == 400
 
 
@@ -144,7 +144,7 @@ def test_the_chart_and_the_csv_are_those_of_the_report(server, admin):
     sent = admin.get("/console/usage.csv").body.removeprefix("\ufeff").splitlines()
     assert sent == server.command("report", "--csv", "-").stdout.splitlines()
     assert "'=cmd" in {cell for row in csv.reader(sent) for cell in row}
-    assert "No use is recorded" in admin.read("/console/usage", until="2020-01-01")
+    assert "No usage was recorded" in admin.read("/console/usage", until="2020-01-01")
     assert admin.get("/console/usage", since="2031-01-02", until="2031-01-01").status == 400
 
 
@@ -170,7 +170,7 @@ def test_a_reread_does_what_its_preview_has_shown(server, admin):
     server.write_license(F="permanent 9 BORROW=720")
     assert admin.post("/console/reread", **hidden(preview)).status == 409
     assert server.pool()["total"] == 3
-    assert "The files are in force" in words(admin.submit("/console/reread"))
+    assert "files have been reloaded" in words(admin.submit("/console/reread"))
     assert server.pool()["total"] == 9
     server.license.write_text("nonsense")
     assert "Reread now" not in admin.read("/console/reread")
@@ -178,7 +178,7 @@ def test_a_reread_does_what_its_preview_has_shown(server, admin):
     assert admin.submit("/console/reread").status == 409
     assert admin.submit("/console/reread", {"force": 1}).status == 200
     assert server.pool("G")["total"] == 1
-    assert "reread console 127.0.0.1 The files were read again" in admin.read("/console/events")
+    assert "reread console 127.0.0.1 The files were reread" in admin.read("/console/events")
 
 
 def test_names_stay_text_under_a_strict_policy(server, admin):
@@ -194,7 +194,7 @@ def test_names_stay_text_under_a_strict_policy(server, admin):
     assert all(name in words(answers[at]) for at in (1, 3, 5, 8))
     answers += [admin.get("/console/events", since=name), admin.get("/console/nothing")]
     answers.append(admin.submit("/console/free", feature="F", user=name, host=name))
-    assert f"{name}@{name} has lost 3 seats" in words(answers[-1])
+    assert f"Released 3 seats of F held by {name}@{name}" in words(answers[-1])
     for answer in answers:
         assert not re.search(r"<x-bad|\sstyle=|<style|(src|href)=\"(?!/[^/]|/\")", answer.body)
         policy = answer.headers["content-security-policy"]
@@ -208,9 +208,9 @@ def test_names_stay_text_under_a_strict_policy(server, admin):
 
 def test_it_waits_its_turn_as_a_report(server):
     server.start(ahead_s=0)
-    server.execute("from palserver.web.scheduler import Scheduler; import asyncio")
-    admitted = "asyncio.sleep(0, account.rank.name != 'REPORT')"
-    server.execute(f"Scheduler.take_turn = lambda _, account: {admitted}")
+    server.execute("from palserver.web.scheduler import RequestScheduler; import asyncio")
+    admitted = "asyncio.sleep(0, bucket.priority.name != 'REPORT')"
+    server.execute(f"RequestScheduler.wait_for_admission = lambda _, bucket: {admitted}")
     busy = Visitor(server).get()
     assert (busy.problem, "retry-after" in busy.headers) == ("overloaded", True)
     assert server.ask("GET", "/healthz").status == 200
@@ -248,7 +248,7 @@ def test_of_thousands_of_features_the_fullest_come_first(server):
     assert "F1998 0 of 2" in Visitor(server).read(all=1)
     for number in range(100, 200):
         server.take(feature=f"F{number}")
-    assert " 2 more features have holders" in Visitor(server).read()
+    assert " 2 more features are in use" in Visitor(server).read()
 
 
 def test_the_usage_page_has_the_departments(server, admin):
@@ -257,7 +257,7 @@ def test_the_usage_page_has_the_departments(server, admin):
     admin.log_in()
     page = admin.read("/console/usage")
     assert re.search(r"By group .* <b>design users 0.0 100 % 1 0 0 lab hosts 0.0 100 % 1", page)
-    assert "lack some use" not in page
+    assert "usage is incomplete" not in page
     assert '"HOST_GROUP","lab"' in admin.get("/console/usage.csv", by="group").body
     assert "lab" not in admin.get("/console/usage.csv").body
 
@@ -272,9 +272,11 @@ def test_a_page_is_charged_for_all_its_work_and_not_for_waiting(monkeypatch):
         await asyncio.sleep(0)
         now_s[0] += 0.1
 
-    account = SimpleNamespace(note_cost=costs_s.append)
-    shares = SimpleNamespace(account=lambda *_: account)
-    scheduler = SimpleNamespace(shares=shares, take_turn=lambda _: asyncio.sleep(0, result=True))
+    bucket = SimpleNamespace(record_cost=costs_s.append)
+    fair_queue = SimpleNamespace(get_bucket=lambda *_: bucket)
+    scheduler = SimpleNamespace(
+        fair_queue=fair_queue, wait_for_admission=lambda _: asyncio.sleep(0, result=True)
+    )
     asyncio.run(
         app.with_fair_scheduling(page, None, None, scheduler)({"client": ("::1", 1)}, None, None)
     )

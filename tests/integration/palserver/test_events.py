@@ -117,7 +117,7 @@ def test_a_file_that_cannot_be_used_stops_no_grant_and_is_named(server, is_newer
     else:
         path.write_bytes(b"x" * 5000)
     assert server.start().take().status == 201
-    server.wait_for_log("a newer palserver" if is_newer else "move it away")
+    server.wait_for_log("a newer version" if is_newer else "move it elsewhere")
     assert "events cannot be written" in str(server.status()["warnings"])
     assert "missing" in server.command("events").stderr
     path.rename(server.state / "old.db")
@@ -130,7 +130,7 @@ def test_the_last_space_of_a_disk_is_left_to_the_seats(server):
     server.start(ahead_s=0)
     server.execute("import shutil; real = shutil.disk_usage")
     server.execute("shutil.disk_usage = lambda path: real(path)._replace(free=1000)")
-    server.execute("palserver.events.log.UNWRITTEN_LIMIT = 2")
+    server.execute("palserver.events.log.MAX_BUFFERED_EVENTS = 2")
     assert [server.take(user=user).status for user in ("ann", "bob", "cy")] == [201] * 3
     server.wait_for_log("nearly full")
     assert not (server.state / "events.db").exists()

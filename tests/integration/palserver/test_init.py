@@ -81,7 +81,7 @@ def test_a_damaged_key_and_a_file_as_the_folder_are_kept(tmp_path, capsys):
     """Each is refused."""
     (key := tmp_path / "server.pem").write_text("half of a key")
     assert main(["init", str(tmp_path)]) == main(["init", str(key)]) == 2
-    assert "move this file away" in capsys.readouterr().err
+    assert "Move it elsewhere" in capsys.readouterr().err
     assert key.read_text() == "half of a key"
     assert not (tmp_path / "request.json").exists()
 
@@ -113,7 +113,7 @@ def test_another_key_beside_the_license_is_not_used(server, is_damaged):
     key.write_text("text") if is_damaged else PublisherKey.generate().save(key)
     files = load_files(Settings(license=server.license, state_dir=server.state))
     assert files.signer is None
-    assert "put the server.pem of that key" in files.alerts[0].text
+    assert "put the matching server.pem" in files.alerts[0].text
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_an_installation_warns_of_a_license_without_its_key(server, capsys):
     assert (main(install), capsys.readouterr().err) == (0, "")
     key.unlink()
     assert main(install) == 0
-    assert "put the server.pem of that key" in capsys.readouterr().err
+    assert "put the matching server.pem" in capsys.readouterr().err
 
 
 @needs_root
@@ -235,4 +235,4 @@ def test_a_key_that_is_closed_to_this_user_is_not_called_replaceable(server, mon
     assert main(["init", str(folder)]) == 2
     said = capsys.readouterr().err
     assert "as an administrator" in said
-    assert "move this file" not in said
+    assert "Move it elsewhere" not in said

@@ -74,4 +74,4 @@ def test_a_service_that_waits_can_be_stopped(tmp_path, addresses):
     with service(tmp_path):
         assert not addresses
     logs = "".join(each.read_text("utf-8") for each in (tmp_path / "state").glob("*.log"))
-    assert "lic1 is no address of this machine yet" in logs
+    assert "Waiting for lic1" in logs

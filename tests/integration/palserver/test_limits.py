@@ -27,7 +27,7 @@ def is_closed(connection, sending=b""):
 
 def test_slow_clients_are_closed_and_idle_ones_are_not(server):
     """Sending a byte now and then does not help."""
-    server.start(ahead_s=0).execute(f"{LIMITS}.REQUEST_S = 0.5")
+    server.start(ahead_s=0).execute(f"{LIMITS}.REQUEST_TIMEOUT_S = 0.5")
     with ExitStack() as stack:
         idle = stack.enter_context(server.connect())
         idle.sendall(STATUS)

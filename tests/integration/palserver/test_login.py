@@ -138,7 +138,7 @@ def test_other_sites_are_refused(server, admin):
         assert admin.post("/console/free", headers, **form).status == 403
         assert admin.post("/console/login", headers, password=PASSWORD).status == 403
     refused = admin.post("/console/free", {"Sec-Fetch-Site": "cross-site"}, **form)
-    assert "Open the console by its own address" in refused.body
+    assert "Open the console directly" in refused.body
     assert admin.post("/console/free", **form | {"token": "é"}).status == 403
     without_token = {name: value for name, value in form.items() if name != "token"}
     for path in ("/console/free", "/console/reread", "/console/logout"):

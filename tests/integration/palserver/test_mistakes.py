@@ -91,12 +91,12 @@ def test_a_reread_that_would_take_seats_is_refused(server, command):
     flags = key_flags(server)
     server.start(*flags)
     slips = {
-        "has ended": issue(server, "FEATURE F 1.0 1-jan-2020 3"),
-        "has not started": issue(server, "FEATURE F 1.0 permanent 3 START=1-jan-2999"),
+        "has expired": issue(server, "FEATURE F 1.0 1-jan-2020 3"),
+        "not yet valid": issue(server, "FEATURE F 1.0 permanent 3 START=1-jan-2999"),
         "do not license it": issue(server, "INCREMENT G 1.0 permanent 1"),
-        "no valid line for version 1.0": issue(server, "FEATURE F 0.9 permanent 3"),
-        "the same key": issue(server, "FEATURE F 1.0 permanent 3", key=new_key()),
-        "lose the publisher's signature": good.partition("    SIGN")[0],
+        "no valid license for version 1.0": issue(server, "FEATURE F 0.9 permanent 3"),
+        "a different key": issue(server, "FEATURE F 1.0 permanent 3", key=new_key()),
+        "no longer be signed": good.partition("    SIGN")[0],
     }
     with Client(server.servername, publisher_keys=[PUBLISHER.public.hex()]) as client:
         lease = client.checkout("F", version="1.0", timeout=LIMIT_S)
@@ -107,11 +107,11 @@ def test_a_reread_that_would_take_seats_is_refused(server, command):
                 code, said = command(*words)
                 assert code == 2, cause
                 assert all(each in said for each in (cause, f"{holder}@", "lose F", "--force"))
-            assert "would not start the same server" in warnings(server)
+            assert "could disrupt service" in warnings(server)
             client.checkout("F", version="1.0", timeout=LIMIT_S).checkin()
         server.license.write_text(good)
         wait_until(lambda: not warnings(server), "the warning ends")
-        server.license.write_text(slips["the same key"])
+        server.license.write_text(slips["a different key"])
         code, said = command("reread", "--force")
         assert (code, "Changed: F: now signed by" in said, warnings(server)) == (0, True, "")
         assert server.pool()["in_use"] == lease.grant.count
@@ -146,7 +146,7 @@ def test_a_certificate_that_locks_clients_out_is_refused(server, command, tmp_pa
     for names, dates, words in (
         ([HOST], {"not_after": now - timedelta(days=2)}, "expired on"),
         ([HOST], {"not_before": now + timedelta(days=2)}, "not valid before"),
-        (["www.corp.example"], {}, "not for lic1.corp.example"),
+        (["www.corp.example"], {}, "previous one covered lic1.corp.example"),
     ):
         install(*names, **dates)
         code, said = command("reread")
@@ -187,7 +187,7 @@ def test_a_warning_lasts_while_the_files_would_not_start_the_same_server(server,
     good = server.license.read_text()
     server.license.write_text(good.replace(f"ANY {server.port}", "ANY 9"))
     assert [command("reread")[0], command("reread")[0]] == [0, 0]
-    assert f"9@{HOST}, applies after a restart" in warnings(server)
+    assert f"9@{HOST}, takes effect after a restart" in warnings(server)
     server.license.write_text(good)
     wait_until(lambda: not warnings(server), "its end")
 
@@ -196,7 +196,7 @@ def test_check_refuses_a_port_that_run_refuses(server, command):
     """It binds none."""
     flags = "--listen", f"{HOST}:70000"
     code, said = command("check", "--license", server.license, *flags)
-    assert (code, "no such port" in said, said) == (2, True, server.refused(*flags))
+    assert (code, "port number is out of range" in said, said) == (2, True, server.refused(*flags))
 
 
 def test_check_misses_the_key_that_the_server_has_found(server, command):
@@ -213,7 +213,7 @@ def test_a_vanished_options_file_is_warned_of_until_that_is_confirmed(server, co
     """A restart does not forget it."""
     server.options.write_text("EXCLUDE F USER bob\n")
     server.start().options.rename(away := server.options.with_name("rules.old"))
-    words = f"{server.options.name} has vanished"
+    words = f"{server.options.name} is missing or empty"
     wait_until(lambda: words in warnings(server), "the warning")
     assert words in command("reread")[1]
     server.kill()
@@ -357,8 +357,8 @@ def test_a_newer_history_is_called_newer(server, command):
     with closing(sqlite3.connect(server.state / "history.db")) as db:
         db.execute("PRAGMA user_version = 99")
     assert server.start().take().status == 201
-    assert "Install that version" in command("report")[1]
-    server.wait_for_log("a newer palserver has written it. Install that version")
+    assert "Reinstall the newer release" in command("report")[1]
+    server.wait_for_log("a newer palserver release. Reinstall")
 
 
 @needs_linux("prlimit")
@@ -410,5 +410,5 @@ def test_a_failure_in_reading_the_disk_does_not_end_the_server(tmp_path):
             "palserver.config.files.license_sources.validate_files = None"
         )
         server.write_license(F="permanent 4")
-        wait_until(lambda: "cannot be read: TypeError" in warnings(server), "the warning")
+        wait_until(lambda: "configuration files: TypeError" in warnings(server), "the warning")
         assert (server.take().status, server.pool()["total"]) == (201, 3)

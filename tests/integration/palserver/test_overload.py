@@ -40,8 +40,8 @@ def start_refusing(server, *flags):
     held = server.take(feature="X").body["id"]
     assert server.take(QUEUED, feature="X", count=3, queue=True).status in {201, 202}
     server.execute(
-        "from palserver.web import shares, scheduler; scheduler.REFUSAL_DELAY_S = 0;"
-        "shares.WAIT_LIMIT_S = -1; shares.Shares.may_begin = lambda *_: False"
+        "from palserver.web import fair_queue, scheduler; scheduler.REJECTION_DELAY_S = 0;"
+        "fair_queue.MAX_WAIT_S = -1; fair_queue.FairQueue.try_admit = lambda *_: False"
     )
     return held
 
@@ -166,8 +166,9 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
     site.write_license([server], server.vendor)
     server.start(*site.flags, ahead_s=0)
     server.execute(
-        "import asyncio; from palserver.web.scheduler import Scheduler as S; take = S.take_turn;"
-        "S.take_turn = lambda s, a: asyncio.Future() if a.address == '127.0.0.2' else take(s, a)"
+        "import asyncio; from palserver.web.scheduler import RequestScheduler as S;"
+        "wait = S.wait_for_admission; S.wait_for_admission = lambda s, bucket:"
+        " asyncio.Future() if bucket.address == '127.0.0.2' else wait(s, bucket)"
     )
     with ExitStack() as stack:
         loop = [
@@ -182,6 +183,6 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
 @pytest.mark.parametrize("value", ["0", "-5", "many", "1.5"])
 def test_a_wrong_limit_is_refused(server, value):
     """The message names the flag."""
-    assert "--max-connections: must be a whole number from 1" in server.refused(
+    assert "--max-connections: must be a positive integer" in server.refused(
         f"--max-connections={value}"
     )

@@ -38,7 +38,7 @@ def test_a_damaged_history_stops_no_checkout(server):
     server.state.mkdir()
     (server.state / "history.db").write_bytes(b"x" * 5000)
     assert server.start().take().status == 201
-    server.wait_for_log("move it away")
+    server.wait_for_log("move it aside")
     server.kill()
     assert "history.db" in server.command("report").stderr
     (server.state / "history.db").unlink()
@@ -149,7 +149,7 @@ def test_the_use_by_department(server):
     # A report writes the history. What is not yet written at the reread would get its host.
     assert server.command("report").returncode == 0
     refused = server.command("report", "--by-group")
-    assert (refused.returncode, "no GROUP or HOST_GROUP" in refused.stderr) == (2, True)
+    assert (refused.returncode, "no active GROUP or HOST_GROUP" in refused.stderr) == (2, True)
     users = "GROUPCASEINSENSITIVE ON\nGROUP design ann bob\nGROUP leads ann\n"
     server.options.write_text(users + "HOST_GROUP lab lab*\nHOST_GROUP vpn 10.8.*.*\n")
     assert server.command("reread").returncode == 0
@@ -165,7 +165,7 @@ def test_the_use_by_department(server):
         ("HOST_GROUP", "vpn", 1, 0, 2),
         ("HOST_GROUP", "(no group)", 0, 1, 0),
     }
-    assert "HOST_GROUP lack some use" in missing
+    assert "HOST_GROUP usage is incomplete" in missing
     server.kill()
     assert by_group() == (lines, missing)
     table = csv.DictReader(server.command("report", "--by-group", "--csv", "-").stdout.splitlines())

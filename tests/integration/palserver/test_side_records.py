@@ -19,13 +19,13 @@ def server(tmp_path):
 @pytest.mark.parametrize(
     "owner, function",
     [
-        ("events.file:EventFile", "add"),
-        ("events.log", "_time_of"),
-        ("history.denials:Denials", "fold"),
-        ("history.denials:Denials", "take_repeats"),
-        ("history.file:HistoryFile", "add"),
-        ("history.tally:Tally", "count"),
-        ("state.debug_log:DebugLog", "_append"),
+        ("events.file:EventDatabase", "add"),
+        ("events.log", "_choose_timestamp"),
+        ("history.denials:DenialAggregator", "aggregate"),
+        ("history.denials:DenialAggregator", "pop_summaries"),
+        ("history.file:HistoryDatabase", "add"),
+        ("history.usage_counter:UsageCounter", "count_event"),
+        ("state_dir.debug_log:DebugLog", "_append"),
     ],
 )
 def test_seats_are_served_while_a_record_fails(server, owner, function):

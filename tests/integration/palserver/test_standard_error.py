@@ -49,7 +49,7 @@ def test_lines_that_were_left_out_are_counted(monkeypatch):
         reading = threading.Thread(target=lambda: [seen.append(line) for line in reader])
         reading.start()
         try:
-            wait_until(lambda: any("left out" in line for line in seen), "the count")
+            wait_until(lambda: any("omitted" in line for line in seen), "the count")
             # Until its thread is back from that write, a further line would be left out too.
             wait_until(lambda: not output._buffered_chars, "the end of the write")
             output.write("last\n")
@@ -58,7 +58,7 @@ def test_lines_that_were_left_out_are_counted(monkeypatch):
             writer.close()
             reading.join(LIMIT_S)
     kept = [line for line in seen if line[0].isdigit()]
-    left_out = sum(int(line.split()[1]) for line in seen if "left out" in line)
+    left_out = sum(int(line.split()[1]) for line in seen if "omitted" in line)
     assert kept == sorted(set(kept) & set(lines))
     assert len(kept) + left_out == len(lines)
     assert seen[-1] == "last\n"

@@ -100,7 +100,7 @@ def test_a_port_in_use_is_refused(server):
 def test_an_unusable_folder_is_refused(server):
     """Here it is a file."""
     server.state.write_text("")
-    assert re.search(r"Cannot use the state folder.*\n.*--state-dir", server.refused())
+    assert re.search(r"Cannot use the state directory.*\n.*--state-dir", server.refused())
 
 
 def test_a_bad_options_line_is_refused(server):
@@ -114,13 +114,15 @@ def test_a_license_runs_once_on_a_machine(server, tmp_path):
     server.write_license(F="permanent 3", G="permanent 1")
     server.start()
     with PalServer(tmp_path / "other") as other:
-        assert "already running with the state folder" in other.refused("--state-dir", server.state)
+        assert "already running with the state directory" in other.refused(
+            "--state-dir", server.state
+        )
         other.start()
         other.vendor = server.vendor
         other.write_license(G="permanent 1")
-        assert "already serves" in other.command("reread").stderr
+        assert "already serving" in other.command("reread").stderr
         other.kill()
-        assert "already serves" in other.refused(env={"TMPDIR": str(tmp_path)})
+        assert "already serving" in other.refused(env={"TMPDIR": str(tmp_path)})
         server.kill()
         other.start()
 
@@ -130,7 +132,7 @@ def test_a_restriction_that_is_not_enforced_is_not_served(server):
     server.write_license(F="permanent 3", G="permanent 3 USER_BASED=2", OLD="1-jan-2020 1")
     unserved = server.start().take(feature="G")
     assert unserved.problem == "not-served"
-    assert "the server's log says why" in unserved.body["detail"]
+    assert "See the server's log" in unserved.body["detail"]
     assert server.take(feature="H").problem == "feature-unknown"
     assert re.search("line 4 is not served: .*USER_BASED", server.log)
     denials = [server.take(version="2.0"), server.take(feature="OLD")]
@@ -146,7 +148,7 @@ def test_a_denial_tells_of_a_line_that_is_not_served(server):
         print(f"PACKAGE SUITE {server.vendor} 1.0 COMPONENTS=PART SIGN=02", file=file)
     expired = server.start().take(feature="OLD")
     assert expired.problem == "expired"
-    assert "Another line of it is not served" in expired.body["detail"]
+    assert "Another line for this feature was ignored" in expired.body["detail"]
     assert server.take(feature="PART").problem == "not-served"
 
 

@@ -89,7 +89,7 @@ def test_a_full_disk_stops_grants_and_keeps_leases(server):
     held, refused = server.start().take().body["id"], new_id()
     prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
     assert [server.take(refused).status, server.take().status] == [503, 503]
-    server.wait_for_log("Free space on this disk, or repair it")
+    server.wait_for_log("Free up disk space, or check the disk")
     assert server.renews(held)
     assert not server.renews(refused)
     assert server.ask("GET", "/healthz").status == 503
@@ -137,7 +137,7 @@ def test_a_damaged_database_is_refused(server, damage):
     assert "seats.db is damaged" in (server.state / "debug.log").read_text()
     for path in server.state.glob("seats.*"):
         path.unlink()
-    assert re.search("WARNING: .* no seat is held or borrowed", server.start().log)
+    assert re.search("WARNING: .* no seats are checked out or borrowed", server.start().log)
 
 
 def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
@@ -152,7 +152,7 @@ def test_a_backup_is_served_in_a_higher_term(server, tmp_path):
     run_sql(db, "PRAGMA user_version = 2")
     assert "newer palserver" in server.refused()
     shutil.copy(backup, db)
-    assert "lacks the newest records" in server.refused()
+    assert "newest records are missing" in server.refused()
     (server.state / "seats.mark").unlink()
     shutil.copy(backup, db)
     assert server.start().pool()["in_use"] == 1

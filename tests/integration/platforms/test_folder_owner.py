@@ -54,7 +54,7 @@ def test_what_another_user_has_put_into_the_folder_of_a_service_is_refused(forei
     folder.mkdir(parents=True)
     (folder / "seats.db").touch()
     foreign.add(str(folder / name))
-    with pytest.raises(ConfigError, match="belongs to another user"), lock_state_dir(folder):
+    with pytest.raises(ConfigError, match="owned by another user"), lock_state_dir(folder):
         pass
 
 

@@ -73,7 +73,7 @@ def test_a_seat_is_kept_while_the_service_restarts(service):
     with palclient.Client(service.servername) as client, client.checkout("F") as lease:
         manager.StopService(service.vendor)
         assert service.wait_for(win32service.SERVICE_STOPPED) == 0
-        assert "Held seats are kept" in (service.state / "debug.log").read_text("utf-8")
+        assert "Held seats are preserved" in (service.state / "debug.log").read_text("utf-8")
         with pytest.raises(ConnectionRefusedError):
             service.connect()
         manager.StartService(service.vendor)
@@ -125,6 +125,6 @@ def test_the_service_of_another_program_is_left_alone(service):
     subprocess.run(["sc", "create", service.vendor, "binPath=", r"C:\mail.exe"], check=True)
     try:
         for code, said in (service.install(), service.do("--uninstall")):
-            assert (code, "not a service of palserver" in said) == (2, True)
+            assert (code, "not a palserver service" in said) == (2, True)
     finally:
         subprocess.run(["sc", "delete", service.vendor], check=True)

@@ -257,7 +257,7 @@ def test_macos_probes_idle_connections(monkeypatch):
     """The option has another name there."""
     monkeypatch.setattr(socket, "TCP_KEEPALIVE", 0x10, raising=False)
     assert (socket.IPPROTO_TCP, 0x10, 60) in runpy.run_path(sockets.__file__)["SOCKET_OPTIONS"]
-    assert (0x10, 60) in runpy.run_path(ports.__file__)["KEEP_ALIVE"]
+    assert (0x10, 60) in runpy.run_path(ports.__file__)["KEEP_ALIVE_OPTIONS"]
 
 
 @pytest.mark.parametrize("version, is_used", [("0.9.2", 0), ("0.10.4", 0), ("0.11.0", 1)])

@@ -39,19 +39,23 @@ PAGE = (ROOT / "docs" / "reference" / "fault-injection.md").read_text(encoding="
 @pytest.mark.parametrize(
     "name, settings, message",
     [
-        ("sloth", {}, "There is no fault 'sloth'"),
-        ("slow", {}, "slow needs latency_s"),
+        ("sloth", {}, "Unknown fault 'sloth'"),
+        ("slow", {}, "slow requires latency_s"),
         ("slow", {"latency_s": -1}, "latency_s must be a number from 0"),
         ("slow", {"latency_s": float("nan")}, "latency_s must be a number"),
-        ("slow", {"latency_s": 1, "color": "red"}, "slow does not take 'color'"),
-        ("refuse", {"clients_only": True}, "refuse does not take 'clients_only'; it takes nothing"),
+        ("slow", {"latency_s": 1, "color": "red"}, "slow has no setting 'color'"),
+        (
+            "refuse",
+            {"clients_only": True},
+            "refuse has no setting 'clients_only'. Valid settings: none",
+        ),
         ("clock_rate", {"rate": 0}, "rate must be above 0"),
         ("lose_reply", {"n": 1.5}, "n must be an integer"),
         ("garbage", {"kind": "rude"}, "kind must be one of not_http, not_json, other_shape"),
         ("overloaded", {"status": 500}, "status must be one of 503, 429"),
         ("blackhole", {"clients_only": 1}, "clients_only must be true or false"),
         ("fail_at", {"place": "home"}, "place must be one of"),
-        ("fill", {"feature": ""}, "feature must be a text"),
+        ("fill", {"feature": ""}, "feature must be a string"),
     ],
 )
 def test_an_invalid_fault_is_refused_with_a_message(
@@ -68,9 +72,9 @@ def test_every_fault_has_a_method_of_its_name(triad: FakeTriad) -> None:
     """Api, the fake triad: each fault of F is a method."""
     links = {"partition"}
     assert {name for name in FAULTS if not callable(getattr(triad.primary, name, None))} == links
-    with pytest.raises(ValueError, match="There is no 'third' in a triad"):
+    with pytest.raises(ValueError, match="Unknown role 'third'"):
         triad.partition("primary", "third")
-    with pytest.raises(ValueError, match="two ends"):
+    with pytest.raises(ValueError, match="two different nodes"):
         triad.partition("primary", "primary")
 
 
@@ -141,7 +145,7 @@ def test_a_fault_that_a_test_defines_is_played(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setitem(FAULTS, "moved", Moved)
     with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=STEADY_S) as triad:
         triad.wait_until_serving(LIMIT_S)
-        with pytest.raises(ValueError, match="moved needs to"):
+        with pytest.raises(ValueError, match="moved requires to"):
             triad.primary.play("moved")
         triad.primary.play("moved", to="27000@new")
         assert triad.primary.faults == (Moved("27000@new"),)

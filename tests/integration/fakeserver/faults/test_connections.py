@@ -20,7 +20,7 @@ def test_a_late_reply_is_dropped_with_its_connection() -> None:
         triad.wait_until_serving(LIMIT_S)
         triad.tertiary.latency(3600, clients_only=True)
         process: Any = triad.tertiary._process
-        transport = process._run.commands.injector._transport
+        transport = process._runner.commands.injector._faulty_transport
         with connected(triad.tertiary) as client:
             client.sendall(STATUS)
             wait_for(lambda: transport._pending, "the reply waits")

@@ -29,7 +29,7 @@ def test_a_full_disk_keeps_a_node_from_granting_until_there_is_room(triad: FakeT
     )
     status, problem = take(triad.primary)
     assert (status, problem["code"]) == (503, -97)
-    assert "The disk of this node is full" in problem["detail"]
+    assert "node's disk is full" in problem["detail"]
     assert take(triad.secondary, name, after=term)[0] == 200
     triad.heal()
     wait_for(lambda: triad.primary.is_master, "the primary is back (T5)")

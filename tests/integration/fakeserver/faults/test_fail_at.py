@@ -181,7 +181,7 @@ def test_heal_disarms_a_failpoint_and_a_restart_has_none(triad: FakeTriad) -> No
     triad.tertiary.fail_at("before_persist")
     triad.tertiary.restart()
     assert triad.tertiary.faults == ()
-    with pytest.raises(FakeTriadError, match="The tertiary still runs after 0 s"):
+    with pytest.raises(FakeTriadError, match="The tertiary is still running after 0 s"):
         triad.tertiary.wait_down(0)
 
 
