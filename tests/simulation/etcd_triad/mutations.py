@@ -28,7 +28,7 @@ class Mutation(NamedTuple):
 
 async def _commit_unfenced(self, rows, _last, _fence):
     answer = await self._etcd.transact([self._etcd.put_op(*row) for row in rows.items()])
-    self._last_read_revision = replica.get_revision(answer)
+    self._revision = replica.get_revision(answer)
 
 
 def _trusts_the_watch(_lineage, changes):
@@ -47,7 +47,7 @@ def _stands_still_in_sleep(server):
 
 
 def _renewing(**changes):
-    """Return `decide_renewal`, with these changes to a decision that writes."""
+    """Return `handle_renewal`, with these changes to a decision that writes."""
     renew = service.handle_renewal
 
     def changed(*arguments):
@@ -69,25 +69,21 @@ MUTATIONS = {
         "watches", _without(replica, "_can_apply_incrementally", _trusts_the_watch)
     ),
     "the record of a longer ttl": Mutation(
-        "crowds", _without(service, "handle_renewal", _renewing(records=(), needs_op=0))
+        "crowds", _without(service, "handle_renewal", _renewing(records=(), required_write=0))
     ),
     "the wait for that record": Mutation(
-        "crowds", _without(service, "handle_renewal", _renewing(needs_op=0))
+        "crowds", _without(service, "handle_renewal", _renewing(required_write=0))
     ),
     "the master's own deadline": Mutation(
         "pauses",
-        _without(
-            MasterElector, "is_master", property(lambda self: self.fencing_condition is not None)
-        ),
+        _without(MasterElector, "is_master", property(lambda self: self.fence is not None)),
     ),
     "a clock that counts sleep": Mutation(
         "pauses", _without(VirtualServer, "elapsed_s", _stands_still_in_sleep)
     ),
     "the wait after a master key went early": Mutation(
         "pauses",
-        _without(
-            EtcdSession, "is_takeover_safe", lambda self, _: MASTER_KEY not in self.parse_entries
-        ),
+        _without(EtcdSession, "is_takeover_safe", lambda self, _: MASTER_KEY not in self.entries),
     ),
 }
 

@@ -49,10 +49,11 @@ def shortcuts():
     with ExitStack() as stack:
         stack.enter_context(values_for_bytes())
         for owner, name, shortcut in (
-            (EtcdStore, "_alerts", lambda *_: ()),
-            (ServerNode, "_warn", lambda _: None),
-            (EtcdClient, "_entry", entry),
-            (SeatTableLineage, "updated", updated),
+            (EtcdStore, "_collect_alerts", lambda *_: ()),
+            (EtcdStore, "_expected_startup_warnings", lambda _: ()),
+            (ServerNode, "_log_alerts", lambda _: None),
+            (EtcdClient, "_parse_entry", entry),
+            (SeatTableLineage, "with_changes", updated),
             (PublishedServerInfo, "encode", encode),
             (PublishedServerInfo, "decode", staticmethod(lru_cache(maxsize=64)(_decode))),
         ):

@@ -151,7 +151,7 @@ def test_a_history_without_a_copy_is_named(site):
     for key in [key for key in site.etcd.state.pairs if b"/history/" in key]:
         del site.etcd.state.pairs[key]
     site.wait(8)
-    silent = "The history of 27001@127.0.0.1 is missing. It does not answer."
+    silent = "The history of 27001@127.0.0.1 is missing. It did not respond."
     assert site.checkouts(site.tertiary) == (0, [silent])
     site.primary.start()
     site.wait(3)

@@ -16,7 +16,8 @@ from tests.simulation.etcd_triad.servers import VirtualServer
 from tests.simulation.etcd_triad.stepping import run_until, serving, states, status, wait, warnings
 from tests.simulation.fake_triad.history import FEATURE
 
-WAITS = "The triad grants none meanwhile"
+WAITS = "The triad is suspended"
+NOT_SERVING = "is running with a different license and is not serving"
 
 
 def start_with_license_for_one(history, server):
@@ -47,7 +48,7 @@ def split(history, number):
 def judge(history, server):
     """Return what ``check`` and ``reread`` find for the license on the disk of a running server."""
     files = load_server_files(server.node.files.settings)
-    plan = SimpleNamespace(reread=files, changes={})
+    plan = SimpleNamespace(after_reread=files, live_changes={})
     judging = server.loop.start(server.admin._assess_reread(plan, ConfigSummary.from_files(files)))
     run_until(history.world, judging.done)
     return judging.result()
@@ -163,7 +164,7 @@ def test_a_master_that_serves_goes_on_and_warns():
         assert count_clusters() == 2
         assert states(history) == ["master", "master", "standby"]
         assert ["so seats are granted twice" in each for each in warnings(master)] == [True]
-        assert judge(history, third).hold == ""
+        assert judge(history, third).blocked_reason == ""
         assert "gives_way_to" not in status(master)
         third.stop()
         wait(history, 1)
@@ -188,7 +189,7 @@ def test_a_server_that_holds_back_is_not_called_down():
         wait(history, 15)
         for server in primary, secondary:
             [warning] = warnings(server)
-            assert warning.startswith(f"{held.node.name} runs with another license, and holds back")
+            assert warning.startswith(f"{held.node.name} {NOT_SERVING}")
         primary.stop()
         wait(history, 1)
         noted = []
@@ -197,7 +198,7 @@ def test_a_server_that_holds_back_is_not_called_down():
             server.node.events.record = noted.extend
         wait(history, 15)
         [detail] = [each.detail for each in noted]
-        assert detail.endswith(f"{held.node.name} runs with another license, and holds back.")
+        assert detail.endswith(f"{held.node.name} {NOT_SERVING}.")
         held.crash()
         wait(history, 5)
         assert ["is down" in each for each in warnings(primary)] == [True]
@@ -226,9 +227,9 @@ def test_check_says_why_a_waiting_partner_would_not_serve(monkeypatch):
         for server in partners:
             server.start()
         wait(history, 5)
-        assert [WAITS in judge(history, each).hold for each in partners] == [True, True]
+        assert [WAITS in judge(history, each).blocked_reason for each in partners] == [True, True]
         partners[0].install(partners[0].license.replace(str(lone.port), "27009"))
-        assert judge(history, partners[0]).hold == ""
+        assert judge(history, partners[0]).blocked_reason == ""
 
 
 def test_check_only_warns_while_a_new_triad_waits_for_the_old_server():
@@ -241,4 +242,4 @@ def test_check_only_warns_while_a_new_triad_waits_for_the_old_server():
         wait(history, 8)
         judged = judge(history, partners[0])
         assert judged.blocked_reason == ""
-        assert ["The new triad waits" in each for each in judged.warnings] == [True]
+        assert ["The new triad is waiting" in each for each in judged.warnings] == [True]

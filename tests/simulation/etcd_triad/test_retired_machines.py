@@ -37,7 +37,7 @@ class Machines(dict):
             server.after_turn = server.on_term = lambda *_: None
 
     async def ask(self, addresses, **_):
-        """Replaces `ask_servers`."""
+        """Replaces `probe_servers`."""
         found = []
         for server in self.values():
             if (address := f"{server.port}@{HOST}") in addresses:

@@ -163,7 +163,7 @@ def test_two_clocks_that_agree_decide_whether_the_license_has_ended(years, is_se
         assert master.inspect(master.node.health) == ("master" if is_served else "unlicensed")
         assert any("expired" in each for each in warnings(master)) is not is_served
         is_outvoted = years[0] != years[1] == years[2]
-        assert any("go by their time" in each for each in warnings(master)) is is_outvoted
+        assert any("according to that time" in each for each in warnings(master)) is is_outvoted
 
 
 def test_the_clock_of_a_lost_master_still_counts_against_its_successor():

@@ -22,7 +22,7 @@ def test_a_standby_that_saw_the_last_second_waits_for_the_master(seed, is_renewe
         own, other = primary.node.store, secondary.node.store
         links = {(primary.name, member) for member in MEMBERS}
         heal = history._cut_links(links)
-        run_until(world, lambda: other.session._master_expiry.election_token)
+        run_until(world, lambda: other.session._master_expiry.token)
         if is_renewed:
             secondary.pause()
             heal()

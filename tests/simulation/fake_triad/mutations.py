@@ -761,7 +761,7 @@ _ALL = (
     ),
     Mutation(
         rule="E7 a node acknowledges records when they are flushed",
-        off=_attribute(driver, "_is_append", lambda _effect: True),
+        off=_attribute(driver, "_is_replication", lambda _effect: True),
         directed="acknowledged before flush",
     ),
     Mutation(

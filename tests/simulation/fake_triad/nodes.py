@@ -361,8 +361,8 @@ class VirtualNode:
         """Write, and send the new records, as the product's driver does before a flush."""
         last = [effect for effect in effects if type(effect) in driver.OUTBOUND_EFFECTS]
         self._carry_out(effect for effect in effects if type(effect) not in driver.OUTBOUND_EFFECTS)
-        self._carry_out(filter(driver._is_append, last))
-        self._held_back = tuple(filterfalse(driver._is_append, last))
+        self._carry_out(filter(driver._is_replication, last))
+        self._held_back = tuple(filterfalse(driver._is_replication, last))
         flush_s = self.flush_s * (1 + self.world.rng.random()) / 2
         self.world.after(flush_s, partial(self._end_flush, self.start_count, self._held_back))
 

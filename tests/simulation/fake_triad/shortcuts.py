@@ -50,7 +50,7 @@ def values_for_bytes() -> Iterator[None]:
 
 
 def carried(request: protocol.Request, parking: LongPoll | None = None) -> Carried:
-    """Return the values that the node's ``read_call`` reads from what the client encodes."""
+    """Return the values that the node's ``decode_request`` reads from what the client encodes."""
     method, target, read = _read(request)
     call = (
         ClientCall(request=read)

@@ -167,7 +167,7 @@ def assert_safe_and_live(world):
     masters = world.settle()
     for one, other in permutations(masters, 2) if not world.is_cut else ():
         if other.name in one.memory.former:
-            assert other.name in [each.node for each in one.acquire.previous_servers.competing]
+            assert other.name in [each.node for each in one.hold.previous_servers.competing]
     able = [e for e in world.running if len(e.license) == 1 or world.peers(e)]
     assert bool(masters) == bool(able)
     return masters

@@ -1,4 +1,4 @@
-"""The real `Node` on SQLite, with files on disk and a virtual clock, but without sockets."""
+"""The real `ServerNode` on SQLite, with files on disk and a virtual clock, but no sockets."""
 
 import asyncio
 import contextvars
