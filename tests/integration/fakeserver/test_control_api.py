@@ -125,10 +125,10 @@ def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control:
 @pytest.mark.parametrize(
     "status, call, body, said",
     [
-        (404, "GET /moon", None, "There is no GET"),
-        (404, "POST /nodes/fourth/kill", None, "There is no POST"),
-        (404, "POST /nodes/primary/tickle", None, "A node has no POST tickle"),
-        (400, "PUT /nodes/primary/faults/sloth", None, "There is no fault 'sloth'"),
+        (404, "GET /moon", None, "Unknown endpoint: GET"),
+        (404, "POST /nodes/fourth/kill", None, "Unknown endpoint: POST"),
+        (404, "POST /nodes/primary/tickle", None, "Unknown node endpoint: POST tickle"),
+        (400, "PUT /nodes/primary/faults/sloth", None, "Unknown fault 'sloth'"),
         (
             400,
             "PUT /nodes/primary/faults/slow",
@@ -141,13 +141,13 @@ def test_a_pool_is_filled_and_a_triad_reset_over_http(triad: FakeTriad, control:
             {"latency_s": 10**400},
             "latency_s must be a number",
         ),
-        (400, "PUT /nodes/primary/faults/slow", b"{", "not JSON"),
-        (400, "PUT /nodes/primary/faults/slow", b"[" * 60_000, "not JSON"),
+        (400, "PUT /nodes/primary/faults/slow", b"{", "not valid JSON"),
+        (400, "PUT /nodes/primary/faults/slow", b"[" * 60_000, "not valid JSON"),
         (400, "PUT /nodes/primary/faults/slow", b"[]", "not a JSON object"),
         (400, "PUT /links/primary/primary", None, "two different nodes"),
-        (400, "PUT /links/primary/nobody", None, "There is no 'nobody'"),
+        (400, "PUT /links/primary/nobody", None, "Unknown role 'nobody'"),
         (400, "PUT /links/primary/secondary", {"one_way": 1}, "one_way"),
-        (400, "PUT /faults/fill", {}, "fill needs feature"),
+        (400, "PUT /faults/fill", {}, "fill requires feature"),
         (413, "POST /heal", b" " * 70_000, "at most"),
     ],
 )
@@ -272,8 +272,8 @@ def test_palclient_triad_prints_an_ini_runs_typed_commands_and_quits(leaves: str
     )  # commands after the end of input are ignored
     assert re.search(r"^\d+\.\d{3} tertiary  killed \{\}$", out, flags=re.MULTILINE)
     assert re.search(r"^tertiary +\d+@127\.0\.0\.1 +down", out, flags=re.MULTILINE)
-    assert "There is no fault 'sink'" in err
-    assert "slow needs latency_s." in err
+    assert "Unknown fault 'sink'" in err
+    assert "slow requires latency_s." in err
     assert err.endswith(f"{help_text()}\n")
 
 

@@ -278,7 +278,7 @@ def test_inside_returns_the_reply_of_a_node_behind_faults(*, in_process: bool) -
         assert (seen["role"], seen["status"], seen["detail"]) == (
             "primary",
             404,
-            "There is nothing at '/nonsense'.",
+            "No resource exists at '/nonsense'.",
         )
 
 
@@ -298,7 +298,7 @@ def test_an_invalid_folder_is_reported_before_any_node_starts(
 @pytest.mark.parametrize("seats", ["5", None, 0, 1.5, True, float("nan"), 10**400])
 def test_seats_must_be_a_number(seats: Any) -> None:
     """API: ValueError for a number of seats that cannot be simulated."""
-    with pytest.raises(ValueError, match=r"features\['X'\] must be a number of seats, not "):
+    with pytest.raises(ValueError, match=r"features\['X'\] must be a positive integer, got "):
         FakeTriad({"X": seats}, in_process=True)
 
 

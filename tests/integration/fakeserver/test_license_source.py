@@ -99,7 +99,7 @@ def test_a_triad_runs_from_a_license_file(tmp_path: Path) -> None:
             1
         ]
         assert refused["detail"] == (
-            f"The license of 'OLD' has expired: its last day was 2020-12-31 in UTC"
+            f"The license for 'OLD' has expired. It was valid through 2020-12-31 UTC"
             f" ({file}, line 9). The server saw user 'ann', host 'pc7', display ':0',"
             " address 127.0.0.1, version 0."
         )
@@ -177,14 +177,14 @@ def test_a_license_begins_when_the_wall_clock_is_set(
             "0A0027000002",
             "0A0027000009",
             (
-                "line 5: The signature of X does not fit: the line, or a host ID of a SERVER line,"
-                " was changed after it was signed. (-8)"
+                "line 5: The signature of X is invalid. This line or the host ID on a SERVER line"
+                " was changed after the license was signed. (-8)"
             ),
         ),
         (
             "8.0 permanent 2",
             "8.0 permanent 3",
-            "line 5: The signature of X does not fit: the line, or a host ID",
+            "line 5: The signature of X is invalid. This line or the host ID",
         ),
     ],
 )
@@ -223,11 +223,13 @@ def test_a_node_does_not_start_with_a_license_for_other_machines(
         )
         == 2
     )
-    reason = f"{file}, line 1: No SERVER line has the host ID of this machine, 0A0027000009. (-9)"
+    reason = (
+        f"{file}, line 1: No SERVER line matches the host ID of this machine (0A0027000009). (-9)"
+    )
     assert reason in capsys.readouterr().err
     with (
         pytest.raises(
-            FakeTriadError, match=r"has the host ID of this machine, 0A0027000009\. \(-9\)"
+            FakeTriadError, match=r"matches the host ID of this machine \(0A0027000009\)\. \(-9\)"
         ),
         FakeTriad(
             license_file=file,

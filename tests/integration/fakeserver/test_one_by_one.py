@@ -62,7 +62,7 @@ def test_servers_with_different_secrets_are_told(tmp_path: Path) -> None:
         wait_for_log(tmp_path / "primary", "different secrets")
         started[0].process.terminate()
         started[0].end()
-    said = f"{ports[1]}@127.0.0.1 refuses this server: they have different secrets"
+    said = f"{ports[1]}@127.0.0.1 rejected this server because they have different secrets"
     assert started[0].complained.count(said) == 1
     assert "the secret of" not in started[0].complained
 

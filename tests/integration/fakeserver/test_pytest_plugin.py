@@ -321,7 +321,7 @@ def test_a_project_may_have_its_own_fakeserver(tmp_path, folder):
     )
     done = run_suite(tmp_path)
     assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
-    assert "fakeserver.py hides the fakeserver package" in done.stdout
+    assert "fakeserver.py shadows the fakeserver package" in done.stdout
 
 
 STUBBED = "import palclient\ndef test_stub(): assert palclient.IS_STUB\n"
@@ -347,7 +347,7 @@ def test_a_project_may_replace_palclient_with_a_stub(tmp_path, name, content, pl
     (tmp_path / "test_it.py").write_text(STUBBED + USES_TRIAD)
     done = run_suite(tmp_path, plugins=(plugin,))
     assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
-    assert "hides the palclient package" in done.stdout
+    assert "shadows the palclient package" in done.stdout
 
 
 SHELL = {

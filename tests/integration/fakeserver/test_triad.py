@@ -273,7 +273,7 @@ def test_a_cleanly_stopped_master_hands_over() -> None:
             NotServing, match=r"primary \(.*\) is down, secondary \(.*\) is no_quorum"
         ):
             triad.usage()
-        with pytest.raises(NotServing, match=r"No node serves after 0 s"):
+        with pytest.raises(NotServing, match=r"no master after 0 s"):
             triad.wait_for_master(0)
 
 
@@ -336,7 +336,7 @@ def test_the_state_of_another_cluster_is_refused_with_a_reason(tmp_path: Path) -
         pytest.raises(
             FakeTriadError,
             match=(
-                r"^The state in \S+ belongs to cluster 'theirs'; this node is one of cluster"
+                r"^The state in \S+ belongs to cluster 'theirs', but this node is in cluster"
                 r" 'ours'\.$"
             ),
         ),
@@ -358,7 +358,7 @@ def test_swapped_folders_are_refused_with_a_reason(tmp_path: Path) -> None:
         pytest.raises(
             FakeTriadError,
             match=(
-                r"^The state in \S+ is that of the secondary of this cluster; this node is the"
+                r"^The state in \S+ belongs to the secondary, but this node is the"
                 r" primary\.$"
             ),
         ),
@@ -371,7 +371,7 @@ def test_a_port_in_use_is_reported() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with (
-            pytest.raises(FakeTriadError, match=rf"Cannot bind port {port} of 127\.0\.0\.1"),
+            pytest.raises(FakeTriadError, match=rf"Cannot bind port {port} on 127\.0\.0\.1"),
             FakeTriad(ports=(0, port, 0)),
         ):
             pass
@@ -395,7 +395,7 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
     done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
-    assert f"Cannot bind port {whole.primary.port} of 127.0.0.1" in done.stderr
+    assert f"Cannot bind port {whole.primary.port} on 127.0.0.1" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -404,9 +404,9 @@ def test_a_second_instance_of_a_node_reports_the_conflict_and_stops(
         ({"ttl_s": 0.5}, "ttl_s=0.5 is too short"),
         ({"heartbeat_s": 0.0}, "heartbeat_s"),
         ({"ttl_s": float("nan")}, "ttl_s must be a number of seconds, got nan"),
-        ({"features": {"X": 0}}, "seats"),
+        ({"features": {"X": 0}}, "features.* must be a positive integer"),
         ({"features": {"X": 10**12, "Y": 2}}, "1000000000002 seats"),
-        ({"hosts": ("127.0.0.1", "127.0.0.1", "192.0.2.1")}, "got '192.0.2.1'"),
+        ({"hosts": ("127.0.0.1", "127.0.0.1", "192.0.2.1")}, "Cannot listen on '192.0.2.1'"),
         ({"ports": (1, 2)}, "3 hosts and 3 ports"),
         ({"start": ("primary", "primary")}, "distinct roles"),
         ({"start": ("first",)}, "start must be a list of distinct roles"),
