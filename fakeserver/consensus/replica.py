@@ -117,12 +117,12 @@ class Replica:
         Call this before handling any event, so that a suspended master cannot act on a stale lease.
         """
         if self.state in LEASED_STATES and now >= self.lease_until:
-            # Log this only if noticed promptly. Later, a new master may be writing the log.
+            # Report the outage only if noticed promptly. Later, a new master may own debug.log.
             if now < self.lease_until + self._config.heartbeat_s / 2:
                 self.effects += self._connection_logger.on_quorum_lost(self.detector, now)
             self._step_down("no second node has acknowledged a heartbeat for too long", now)
         elif self.state is ReplicaState.BARRIER and now >= self._recovery_deadline:
-            # No follower acknowledged the new term's first operation (the barrier) in time.
+            # Just elected, but no follower confirmed in time that it has this node's seat table.
             self._step_down("no second node took the table of the barrier", now)
 
     def write(self, records: tuple[Record, ...], now: float) -> None:

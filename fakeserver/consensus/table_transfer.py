@@ -136,10 +136,10 @@ class SnapshotFetcher:
         if self._common_version != INITIAL_VERSION:
             self._diverged_records = _records_since(durable.table, self._common_version)
         if len(self._diverged_records) > MAX_DIVERGED_RECORDS:
-            # There are too many to list in a request, so fetch the whole table.
+            # Requesting the peer's version of each would take too much space. Fetch everything.
             self._common_version = INITIAL_VERSION
             self._diverged_records = ()
-        self._staging_table = durable.table
+        self._staging_table = durable.table  # A placeholder until the first chunk arrives.
 
     def request_next_chunk(self, *, retry_at: float) -> PeerSend:
         """Build the request for the next snapshot chunk, and schedule a retry at ``retry_at``."""
@@ -150,7 +150,7 @@ class SnapshotFetcher:
             since=self._common_version,
             start=self._received_count,
             has=self._durable.last_applied,
-            # The first request lists the local records that the peer must send replacements for.
+            # Records changed here since the logs diverged, whose peer versions we need. Sent once.
             newer=() if self._received_count else self._diverged_records,
         )
         return PeerSend(to=self.source, message=message)

@@ -145,7 +145,8 @@ def decide_vote(
         return VoteDecision(granted=False, retry_s=blocked_until - now)
     if now >= voter.startup_delay_until:
         return VoteDecision(granted=True)
-    # A new cluster may elect the primary during the startup delay, if the vote is unanimous.
+    # To start quickly, a new cluster's first vote for the primary skips the startup delay. It is
+    # marked `early`, which tells the candidate that it needs all three votes.
     if ballot.term == 0 and request.asked_term == 1 and request.sender is Role.PRIMARY:
         return VoteDecision(granted=True, early=True)
     return VoteDecision(granted=False, retry_s=voter.startup_delay_until - now)

@@ -192,9 +192,9 @@ class FaultInjector:
             await self._holders.fill(feature, checkout_id)
 
     async def heal(self, name: str | None = None, target: str = "") -> None:
-        """Clear the named fault, or all faults, and release any seats that they checked out.
+        """Clear the named fault, or all faults. ``target`` limits this to one feature or peer.
 
-        ``target`` limits this to the fault for one feature or peer.
+        Some faults simulate a license shortage by occupying seats, so those seats are freed too.
         """
         previous = self._active
         remaining = catalog.without_fault(previous, name, target) if name else ()
@@ -251,18 +251,18 @@ class FaultInjector:
 
         A hook is only installed while a fault needs it, to keep the normal path fast.
         """
-        old_transforms = {
+        old_delivery_hooks = {
             fault.deliver for fault in self._faulty_handler.behaviors if fault.deliver
         }
         self._faulty_handler.behaviors = behaviors
         is_silent = self._faulty_handler.is_silent  # All client traffic is dropped.
         hook_requests = is_silent or any(map(_intercepts_requests, behaviors))
         self._server.endpoint = self._faulty_handler if hook_requests else self._node_handler
-        new_transforms = {fault.deliver for fault in behaviors if fault.deliver}
-        hook_responses = is_silent or new_transforms or self._node.filter.delay
+        new_delivery_hooks = {fault.deliver for fault in behaviors if fault.deliver}
+        hook_responses = is_silent or new_delivery_hooks or self._node.filter.delay
         self._server.send_hook = self._faulty_transport.send if hook_responses else None
         # When a delivery fault such as latency is cleared, send the responses it was holding.
-        if old_transforms - new_transforms:
+        if old_delivery_hooks - new_delivery_hooks:
             self._faulty_transport.flush()
 
 

@@ -79,7 +79,7 @@ class PeerClient:
         self._stale_timeout_s = stale_timeout_s
         self._stale_timer: asyncio.TimerHandle | None = None
         self._on_reconnected = on_reconnected
-        self._is_stale_retry = False
+        self._is_retry_after_stale_connection = False
         self._is_closed = False
 
     @property
@@ -138,7 +138,7 @@ class PeerClient:
         self._timeout_timer = loop.call_later(self._timeout_s, self._on_timeout)
 
     def _on_stale_connection(self) -> None:
-        self._is_stale_retry = True
+        self._is_retry_after_stale_connection = True
         self.reconnect()
 
     def _restart_timer(self, timeout_s: float) -> None:
@@ -188,8 +188,8 @@ class PeerClient:
         generation = self._in_flight_generation
         if self._is_forbidden():
             self._report_auth_failure("")  # HTTP 403, so there is no TLS error to report.
-        if self._is_stale_retry:
-            self._on_reconnected()  # One connection was stale, so replace the others too.
+        if self._is_retry_after_stale_connection:
+            self._on_reconnected()  # Our other connections to this peer are probably stale too.
         self._finish_request()
         if body is None:
             self._try_next_port()  # An unrelated server may be using this port.
@@ -239,7 +239,7 @@ class PeerClient:
 
     def _finish_request(self) -> None:
         self._in_flight = None
-        self._is_stale_retry = False
+        self._is_retry_after_stale_connection = False
         for timer in (self._timeout_timer, self._stale_timer):
             if timer is not None:
                 timer.cancel()

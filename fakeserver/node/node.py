@@ -76,7 +76,7 @@ class NodeStateMachine:
         if is_timer_due:
             # Check this first, so that a master that was paused cannot act on an expired lease.
             replica.check_lease(now)
-            self._close_service_if_deposed(now)
+            self._stop_serving_if_deposed(now)
             if self._service:
                 self._expire_leases(self._service, now)
         self._dispatch(event, now)
@@ -134,7 +134,7 @@ class NodeStateMachine:
             self._status_count += 1
             self._respond(call.token, ApiResponse(status=200, body=self._build_status(now)))
         elif self._service and self._replica.state is ReplicaState.SERVING:
-            if self._long_polls.requests:
+            if self._long_polls.requests:  # Requests that arrived during the election go first.
                 self._queue_behind_long_polls(call, now)
             else:
                 self._serve(self._service, call, received_at=now, now=now)
@@ -179,7 +179,7 @@ class NodeStateMachine:
         Returns:
             When to run again: the next request timeout or lease expiry.
         """
-        self._close_service_if_deposed(now)
+        self._stop_serving_if_deposed(now)
         if self._service:
             self._respond_to_committed()
             self._fail_timed_out(now)
@@ -188,9 +188,9 @@ class NodeStateMachine:
         is_draining = self._replica.state is ReplicaState.DRAINING
         if is_draining and self._replica.finish_drain(now, pending_responses=pending_count):
             self._replica.run_timers(now)
-            self._close_service_if_deposed(now)
+            self._stop_serving_if_deposed(now)
         if self._service is None and self._replica.state is ReplicaState.SERVING:
-            self._open_service(now)
+            self._start_serving(now)
         if self._long_polls.requests:
             self._process_long_polls(now)
         if now >= self._next_prune_at:
@@ -238,7 +238,7 @@ class NodeStateMachine:
 
     # --- the license service ----------------------------------------------------------------------
 
-    def _open_service(self, now: float) -> None:
+    def _start_serving(self, now: float) -> None:
         """Create the license service for this master's term, and log that it is serving."""
         replica = self._replica
         if replica.replication is None:
@@ -259,7 +259,7 @@ class NodeStateMachine:
             self._build_report_line({"event": "CONNECTED", "master": self.config.role.value})
         )
 
-    def _close_service_if_deposed(self, now: float) -> None:
+    def _stop_serving_if_deposed(self, now: float) -> None:
         """Discard the license service when its term is over, and fail uncommitted requests."""
         if self._service is None or self._service.state.write_log is self._replica.replication:
             return
@@ -271,7 +271,7 @@ class NodeStateMachine:
     def _apply_config_change(
         self, event: events.Expired | events.ReloadOptions | events.ClockSet
     ) -> None:
-        """Apply new options, a wall clock change or a simulated expiry, even while serving."""
+        """Apply a runtime change: expired license features, a new options file or a new date."""
         if isinstance(event, events.Expired):
             self._expired_features = event.features
         elif isinstance(event, events.ReloadOptions):

@@ -62,7 +62,7 @@ class TableLogFile:
         self._copied_count = 0
         self._lineage: Lineage = ()  # The last logged operation of each term.
         # Seats borrowed for offline use outlast a reboot, so they are flushed even without `fsync`.
-        self._has_borrowed_seats = self._force_fsync = False
+        self._has_borrowed_seats = self._fsync_on_next_flush = False
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -87,7 +87,9 @@ class TableLogFile:
             self._valid_bytes += sum(map(len, lines[: len(payloads)]))
             line_count += len(lines)
         # Seats borrowed for offline use must be durable, but the last run may not have synced them.
-        self._has_borrowed_seats = self._force_fsync = has_borrowed_seat(replayer.records.values())
+        self._has_borrowed_seats = self._fsync_on_next_flush = has_borrowed_seat(
+            replayer.records.values()
+        )
         has_torn_tail = self._valid_bytes < size or not header
         return header, replayer, has_torn_tail
 
@@ -128,9 +130,9 @@ class TableLogFile:
             raise RuntimeError("call `open` before `append`")
         # Seats borrowed for offline use must survive a reboot, so sync entries that affect them.
         if isinstance(entry, AdoptPieces):  # Installs a peer's snapshot.
-            self._force_fsync |= self._has_borrowed_seats
+            self._fsync_on_next_flush |= self._has_borrowed_seats
         elif has_borrowed_seat(entry.records):
-            self._has_borrowed_seats = self._force_fsync = True
+            self._has_borrowed_seats = self._fsync_on_next_flush = True
         line = encode_line(_encode_entry(entry))
         write_all(self._file, line)
         self._is_dirty = True
@@ -147,9 +149,9 @@ class TableLogFile:
         """Sync new entries to disk if ``fsync`` is enabled or they affect borrowed seats."""
         if self._file is None:
             return
-        if self._force_fsync or (self._fsync and self._is_dirty):
+        if self._fsync_on_next_flush or (self._fsync and self._is_dirty):
             os.fsync(self._file.fileno())
-        self._is_dirty = self._force_fsync = False
+        self._is_dirty = self._fsync_on_next_flush = False
 
     def close(self) -> None:
         """Close the files."""

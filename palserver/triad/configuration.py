@@ -155,8 +155,8 @@ def _summarize_member_config(
 ) -> dict[str, object]:
     """Return the etcd settings to compare on a license reload, to see if a restart is required.
 
-    The result maps each machine's public key to its URLs, and ``election_ms`` to the election
-    timeout. Machines without a key share one entry, so changing any host requires a restart.
+    For example: ``{"<public key>": {"<member URL>"}, ..., "election_ms": 1000}``. The URLs of
+    members that have no public key are listed under ``""``.
     """
     urls_by_key: dict[str, set[str]] = {}
     for member in members:

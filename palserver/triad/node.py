@@ -127,7 +127,7 @@ class TriadNode(ServerNode):
         ]
 
     def configure(self, files: LoadedFiles) -> None:
-        """Apply newly loaded files, and update what this server publishes about them in etcd."""
+        """Apply a newly loaded license and settings, and announce them to the peers via etcd."""
         self.settings = configuration.with_default_ttl(files.settings, files.license)
         super().configure(files)
         if self._etcd_tls and files.etcd_tls:  # Pick up renewed certificates.
@@ -252,11 +252,10 @@ class TriadNode(ServerNode):
         exchange.local_offsets = self.clock_monitor.local
 
     def is_in_production(self) -> bool:
-        """Whether this server is an active member of the cluster that its current license lists.
+        """Whether the cluster that the current license lists is already in service.
 
-        After its server list changes, a server is suspended in case the old cluster is still
-        serving. A suspended server never reports ``standby``, so it also counts as active if the
-        master already serves with the same list. Staying suspended would only prevent a failover.
+        If so, this server can stop waiting for the previous license's cluster to shut down. The
+        evidence is either its own status, or a master that serves with the same server list.
         """
         cluster = self.store.cluster
         servers = self.store.local.servers
@@ -296,10 +295,10 @@ class TriadNode(ServerNode):
         self._on_store_change()
 
     def _update_roles_and_addresses(self) -> None:
-        """Adopt the roles and addresses from etcd, which can differ from the local license.
+        """Update the configuration with this server's role and all three addresses from etcd.
 
-        If the licenses disagree on the order of the servers, roles are assigned alphabetically. If
-        the license specifies no port, each server picks one and publishes it.
+        The local license is not enough: it may omit the ports, or list the servers in a different
+        order than the peers' licenses do.
         """
         cluster = self.store.cluster
         if cluster.local.servers != self.store.local.servers:

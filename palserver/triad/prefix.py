@@ -70,7 +70,7 @@ class EtcdPrefixResolver:
         """Set the key prefix of the ``etcd`` client, if a previous run saved one for this triad."""
         self._etcd = etcd
         self._path = state_dir / PREFIX_FILE
-        self._vendor_prefixes = [f"{ROOT_PREFIX}{vendor}/" for vendor in vendors]
+        self._default_prefixes = [f"{ROOT_PREFIX}{vendor}/" for vendor in vendors]
         self._next_search_at = clock.elapsed_s() + SEARCH_INTERVAL_S
         self._has_seen_peer = False
         self._saved: object = None
@@ -93,18 +93,18 @@ class EtcdPrefixResolver:
             self._has_seen_peer or clock.elapsed_s() < self._next_search_at
         ):
             return current
-        candidates = dict.fromkeys([*self._vendor_prefixes, *await self._list_prefixes()])
+        candidates = dict.fromkeys([*self._default_prefixes, *await self._list_prefixes()])
         best, score = await self._find_best_match(candidates, local, cluster_id)
-        is_recognized = best in self._vendor_prefixes or score.has_same_cluster_id
+        is_recognized = best in self._default_prefixes or score.has_same_cluster_id
         if current is None and not is_recognized:
-            # The match may be another triad that was just killed and still appears to be running.
+            # The match may rest on a dead cluster's records that have not expired yet. Check again.
             await asyncio.sleep(SEARCH_INTERVAL_S)
             best, score = await self._find_best_match(candidates, local, cluster_id)
         self._next_search_at = clock.elapsed_s() + SEARCH_INTERVAL_S
         # Switch only to join both peers, or two servers could keep swapping prefixes.
         if current is not None and score.peers < 2:
             return current
-        if best != self._vendor_prefixes[0]:
+        if best != self._default_prefixes[0]:
             log.info("This triad uses the etcd key prefix %s.", best)
         return best
 
@@ -166,7 +166,7 @@ class EtcdPrefixResolver:
             lineage = parse_lineage(entries)
             has_table = not {*lineage.meta.servers}.isdisjoint(local.servers)
             has_same_cluster_id = has_table and lineage.meta.cluster == cluster_id
-            is_recognized = has_same_cluster_id or prefix in self._vendor_prefixes
+            is_recognized = has_same_cluster_id or prefix in self._default_prefixes
             running = [
                 PublishedServerInfo.decode(entry.value)
                 for key, entry in entries.items()

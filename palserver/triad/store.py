@@ -407,7 +407,7 @@ class EtcdStore:
             await asyncio.sleep(self._poll_interval_s)
 
     async def _probe_missing_servers(self) -> None:
-        """Run one round of HTTP probes for peers that may be serving outside the triad."""
+        """Check over HTTP whether absent peers are running as single servers (split-brain)."""
         prober = self.prober
         standalone = prober.standalone_tracker
         cluster_id = self.cluster.lineage.meta.cluster or self._replica.lineage.meta.cluster
@@ -467,11 +467,11 @@ class EtcdStore:
         )
 
     def _advertised_cluster_and_term(self, lineage: SeatTableLineage) -> tuple[str, int]:
-        """Return the cluster ID and term to report to clients, normally those of the seat table.
+        """Return the cluster ID and election term to report to clients.
 
-        While a standalone server with a different ID is serving instead of the triad, report its
-        values. Clients trust the ID that two servers agree on, and would otherwise reject the only
-        server that grants seats. The ID differs if it started with an empty state directory.
+        Normally these are the stored values (``lineage``). But if there is no master and a peer is
+        running as a single server under another ID, report that peer's. Clients trust the ID that
+        two servers agree on, and would otherwise reject the only server that can grant seats.
         """
         cluster_id = lineage.meta.cluster
         standalone_id, standalone_term = self.prober.standalone_cluster_and_term

@@ -145,9 +145,7 @@ class MasterElector:
                 task, self._repair_task = self._repair_task, None
                 task.result()  # Propagate any error.
                 self.request_poll()
-        elif session.holds_master_key and (
-            self._must_release_key or self._is_blocked_by_standalone
-        ):
+        elif session.holds_master_key and (self._must_release_key or self._would_cause_split_brain):
             await session.release_master_key()
         elif cluster.master and not session.holds_master_key:
             self._eligible_since = NEVER
@@ -176,7 +174,7 @@ class MasterElector:
         )
 
     @property
-    def _is_blocked_by_standalone(self) -> bool:
+    def _would_cause_split_brain(self) -> bool:
         """Whether becoming master would cause split-brain with a peer that is serving standalone.
 
         This neither deposes an active master nor prevents a repair of etcd.
@@ -194,13 +192,16 @@ class MasterElector:
         session = self.session
         now = clock.elapsed_s()
         last_write = cluster.lineage.last_write
-        wants_term = self._term_future is not None and not self._term_future.done()
+        wants_to_be_master = self._term_future is not None and not self._term_future.done()
         # A missing key is not enough, because its last holder may still be serving.
         is_key_available = session.holds_master_key or session.is_takeover_safe(last_write.token)
         is_eligible = (
-            wants_term and is_key_available and cluster.peers and cluster.may_hold_master_key
+            wants_to_be_master
+            and is_key_available
+            and cluster.peers
+            and cluster.may_hold_master_key
         )
-        if not is_eligible or self._is_blocked_by_standalone:
+        if not is_eligible or self._would_cause_split_brain:
             self._eligible_since = NEVER
             return False
         if cluster.repair_source:
@@ -265,7 +266,7 @@ class MasterElector:
             if session.holds_master_key and not self.cluster.repair_source:
                 self._begin_term(is_read_only=True)
             return
-        # The watch would apply the election's write twice, and its lock would block new writes.
+        # Stop following etcd's changes, since a master updates its replica itself.
         await self.table_watch.stop()
         lineage = self._propose_term(previous, local)
         if self.cluster.repair_source:

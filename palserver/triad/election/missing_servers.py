@@ -112,7 +112,7 @@ class MissingServerProber:
         is_in_triad = len(status["triad"]) > 1
         if is_in_triad:
             self.standalone_tracker.discard(server)
-        elif _is_blocked_standalone(status):
+        elif _is_suspended_standalone(status):
             results.blocked_standalone.add(server)
         elif await self._has_same_features(url):
             # The response is unauthenticated, so sanitize its text and ignore implausible terms.
@@ -148,7 +148,7 @@ class MissingServerProber:
         except httpx.HTTPStatusError as error:
             # A live server rejects this request if it requires an access key or is not serving.
             needs_access_key = error.response.status_code == httpx.codes.UNAUTHORIZED
-            if not needs_access_key and not _is_blocked_standalone(status):
+            if not needs_access_key and not _is_suspended_standalone(status):
                 raise
         # Never send an access key to an unverified server. Its metrics do not require one.
         metrics = await fetch_unverified(url, "/metrics")
@@ -158,7 +158,7 @@ class MissingServerProber:
         }
 
 
-def _is_blocked_standalone(status: Any) -> bool:
+def _is_suspended_standalone(status: Any) -> bool:
     """Whether ``status`` is from a standalone server that split-brain protection has suspended.
 
     That is the only case in which a standalone server reports no quorum.

@@ -161,18 +161,17 @@ class ClusterState:
 
     @property
     def has_foreign_table(self) -> bool:
-        """Whether the seat table belongs to another triad that uses the same etcd key prefix.
+        """Whether the data in etcd belongs to another cluster that uses the same key prefix.
 
-        Such a table must be neither served nor replicated. A table records its owners' server IDs,
-        and is normally foreign if the local license lists none of them.
+        Such data must be neither served nor replicated. It records its owners' server IDs
+        (``port@hostid``), and is ours if our license lists any of them.
         """
         meta = self.lineage.meta
         owners = {*meta.servers}
         if not owners or not owners.isdisjoint(self.local.servers):
             return False
-        # Server IDs include the port, so this triad may merely have changed all its ports. In that
-        # case, no old ID is still running, and one of its servers was this table's master. Masters
-        # are recorded by the ID of their usage history file, which survives a port change.
+        # It is also ours if we only changed ports: one of our servers was its master (identified by
+        # its usage history file), and nothing is running under the old IDs.
         was_master = any(info.history in meta.masters for info in (self.local, *self.peers))
         is_owner_running = not owners.isdisjoint(self.other_servers)
         return not was_master or is_owner_running

@@ -143,9 +143,9 @@ class EtcdSession:
             response = await self._etcd.call("lease/grant", {"TTL": lease_ttl_s})
         self.lease_id = int(response["ID"])
         self.lease_ttl_s = int(response["TTL"])
-        # If the master's lease nearly expired, a standby may be preparing an early takeover. Tell
-        # it about the renewal before relying on it, or both could serve; see `MasterLeaseExpiry`.
-        is_late = clock.elapsed_s() > self.renewed_at + _min_time_to_final_second(self.lease_ttl_s)
+        # A standby that saw the master's lease about to expire assumes that the master has crashed.
+        # Announce a last-second renewal before relying on it, or both could end up serving.
+        is_late = clock.elapsed_s() > self.renewed_at + _time_until_nearly_expired(self.lease_ttl_s)
         if is_late and self.holds_master_key and may_write:
             await self._etcd.transact([self._etcd.put_op(LATE_RENEWAL_KEY, b"1")])
         self._last_renewal = EtcdLeaseRenewal(sent_at, get_raft_term(response))
@@ -210,7 +210,7 @@ class EtcdSession:
             return
         now = clock.elapsed_s()
         # Keep an earlier observation, unless the lease had time to be renewed and run down again.
-        stale_at = observed.queried_at + _min_time_to_final_second(int(response["grantedTTL"]))
+        stale_at = observed.queried_at + _time_until_nearly_expired(int(response["grantedTTL"]))
         is_already_recorded = now < stale_at and observed.token == token
         is_expiring = int(response.get("TTL", 0)) <= 0  # etcd rounds down to whole seconds.
         if not is_expiring:
@@ -236,8 +236,7 @@ class EtcdSession:
 
         Its key can disappear early, if an administrator deletes it or a stalled etcd leader revokes
         all leases. A partitioned master would not notice, and would serve until its lease deadline.
-        So wait a full TTL from the first read without the key, unless the lease was seen to expire
-        sooner, as it is after a crash.
+        So wait a full TTL after the key disappears, or until the lease's expiry if that is known.
         """
         if MASTER_KEY in self.entries:
             return NEVER
@@ -314,7 +313,7 @@ class EtcdSession:
             await self._etcd.call("lease/revoke", {"ID": str(lease)})
 
 
-def _min_time_to_final_second(lease_ttl_s: int) -> float:
+def _time_until_nearly_expired(lease_ttl_s: int) -> float:
     """Return how soon after a renewal a lease can have under a second left, allowing for drift."""
     return MASTER_LEASE_FRACTION * (lease_ttl_s - 1)
 

@@ -44,10 +44,11 @@ def is_unrelated_server(other: ServerStatus, line: ServerLine, cluster_id: str) 
 def find_blocking_standalone_servers(
     peers: Sequence[ServerStatus], features: Collection[str]
 ) -> list[str]:
-    """Return the names of the standalone servers that would block this triad's election.
+    """Return the names of the peers that must stop serving alone before a master can be elected.
 
-    To prevent split-brain, a triad elects no master while one of its machines serves any of the
-    same ``features`` standalone. This predicts that wait for a server that is not running yet.
+    A peer that serves any of the same ``features`` on its own would grant the same seats as the
+    three-server cluster. In each status, ``triad`` lists the servers in that peer's license, and
+    ``quorum`` tells whether it can serve.
     """
     triad_has_master = any(len(peer.triad) > 1 and peer.master for peer in peers)
     if triad_has_master:

@@ -28,8 +28,8 @@ class HistoryCollector:
         """Set up the etcd backups for ``file``, the usage history of the server ``name``."""
         self._etcd = etcd
         self._file = file
-        # If this server ran standalone before, also back up its history from that time. Cloned
-        # machines share that history and its origin tag, so reports can avoid counting it twice.
+        # If this server ran alone before it joined the cluster, back up that older history too. It
+        # is labeled with where it came from, so that reports count copies of it only once.
         self._standalone_snapshot = HistoryDatabase(
             file.path.parent, STANDALONE_PREFIX + file.path.name
         )
@@ -93,13 +93,13 @@ class HistoryCollector:
                         self._etcd, path, history_id, max(since, oldest), until
                     )
                     included.append((history_id, max(since, oldest)))
-            backup_rows += await self._offset_cloned_usage(included, until)
+            backup_rows += await self._cancel_double_counting(included, until)
         except EtcdError:
             return rows, {}
         complete_backups = {history_id: name for history_id, name in backups.items() if name}
         return rows + backup_rows, complete_backups
 
-    async def _offset_cloned_usage(
+    async def _cancel_double_counting(
         self, included: list[tuple[str, str]], until: str
     ) -> list[UsageRow]:
         """Return negative rows that correct a usage report for double counting.
@@ -109,7 +109,7 @@ class HistoryCollector:
         """
         path = self._standalone_snapshot.path
         clones = defaultdict(list)
-        # Group the histories by the server that they were cloned from.
+        # Each backup of an early history is labeled with the server that it came from.
         origins = await list_backups(self._etcd, path)
         for history_id, since in included:
             if origin := origins.get(history_id):

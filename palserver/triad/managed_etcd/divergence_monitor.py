@@ -84,7 +84,7 @@ class DivergenceMonitor:
         self.get_prefix: Callable[[], str | None] = lambda: None  # The triad's etcd key prefix.
         self.is_isolated = False  # The member conflicts with both peers, and must not run.
         self.is_outdated = False  # It was merely rolled back, so it can safely be replaced.
-        # The peers whose data differs from ours, according to marker keys or to database hashes.
+        # The peers whose data differs from ours, according to checkpoints or to database hashes.
         self._checkpoint_conflicts: set[str] = set()
         self._hash_conflicts: set[str] = set()
         # The followers' last Raft positions, and for how many checks they have not moved.
@@ -159,8 +159,8 @@ class DivergenceMonitor:
         """
         if self._stalled_checks >= MAX_STALLED_CHECKS:
             return  # Already reported. Only a quorum clears the alert, not a request timeout.
-        # A hung disk also stalls etcd, but must not be mistaken for diverged data.
-        positions = await _read_positions(etcd, [local, *peers]) if is_disk_working else {}
+        # Do not count a stall that a hung disk already explains.
+        positions = await _read_follower_positions(etcd, [local, *peers]) if is_disk_working else {}
         has_both_followers = local.name in positions and len(positions) > 1
         if has_both_followers and positions == self._positions:
             self._stalled_checks += 1
@@ -319,7 +319,7 @@ async def _write_checkpoint(etcd: EtcdClient, local: EtcdMember, state: MemberSt
     return _parse_state(etcd, state.prefix, response, is_linearizable=True)
 
 
-async def _read_positions(
+async def _read_follower_positions(
     etcd: EtcdClient, members: Sequence[EtcdMember]
 ) -> dict[str, RaftPosition]:
     """Return each reachable follower's Raft position by name, to detect stalled replication."""

@@ -49,10 +49,11 @@ class SnapshotRollbackDetector:
     def inspect_request(
         self, call: ClientCall, lineage: SeatTableLineage, *, is_master: bool
     ) -> None:
-        """Check a request for signs that the servers were rolled back to an earlier term.
+        """Detect from a client's request that the servers were restored to an older state.
 
-        Called for clients that are searching for a master although one is serving. After a
-        rollback, they either report a term above the current one or keep retrying one renewal.
+        Clients ignore a master whose term is below the highest they have seen. So after a rollback,
+        they either ask for a term that does not exist yet (``after_term``), or keep retrying one
+        renewal. Called only for clients that search for a master although one is serving.
         """
         # After a cluster is replaced or merged, clients still report the previous cluster's terms.
         is_new_cluster = lineage.meta.cluster != self._startup_cluster_id

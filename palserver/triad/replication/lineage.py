@@ -136,7 +136,7 @@ class SeatTableLineage(NamedTuple):
         last_pruned_term = self.meta.forgotten
         if not write_id.token or write_id.term <= last_pruned_term:
             return True
-        _, last_write_number = self._last_write_by_term().get(write_id.token, [0, -1])
+        _, last_write_number = self._last_write_by_token().get(write_id.token, [0, -1])
         return last_write_number >= write_id.writes
 
     def directly_follows(self, previous: SeatTableLineage) -> bool:
@@ -151,11 +151,10 @@ class SeatTableLineage(NamedTuple):
         if is_same_term:
             return new.writes == old.writes + 1
         is_next_election = new.writes == 0 and new.term == old.term + 1
-        # An election also updates the metadata key, and an etcd watch can drop that event.
+        # An election must come with its metadata, which says where the previous term ended.
         if old.token:
             return is_next_election and self.meta.history.get(old.token) == [old.term, old.writes]
-        # The first election sets the cluster ID. Restoring etcd from a copy without it would give
-        # the triad a new ID.
+        # There is no previous term. The first election's metadata must supply the cluster ID.
         return is_next_election and bool(self.meta.cluster)
 
     def term_after_restore(self, wall_s: float) -> int:
@@ -177,7 +176,7 @@ class SeatTableLineage(NamedTuple):
         The previous term is added to the bounded history, and the new one gets a random election
         token. ``servers`` are the server IDs in the candidate's license.
         """
-        terms = sorted(self._last_write_by_term().items(), key=lambda item: item[1])
+        terms = sorted(self._last_write_by_token().items(), key=lambda item: item[1])
         pruned_terms = [number for _, (number, _) in terms[:-MAX_HISTORY_TERMS]]
         meta = replace(
             self.meta,
@@ -206,13 +205,13 @@ class SeatTableLineage(NamedTuple):
         return self._replace(meta=replace(self.meta, masters=masters))
 
     def merge_metadata(self, other: SeatTableLineage, wall_s: float) -> SeatTableMetadata:
-        """Merge etcd's metadata (``self``) with that of a local copy that was written back to it.
+        """Return the metadata for a merge of a server's on-disk table (``other``) into etcd's.
 
-        The result has the terms and masters of both, and the older cluster ID. The time of any data
-        loss or split-brain is recorded as ``wall_s``, for status warnings.
+        The result has the terms and masters of both, and the older cluster ID. For status warnings,
+        ``wall_s`` is stored as ``repaired_s`` after data loss, or ``merged_s`` after split-brain.
         """
         history = dict(self.meta.history)
-        for token, last_write in SeatTableLineage._last_write_by_term(other).items():
+        for token, last_write in SeatTableLineage._last_write_by_token(other).items():
             history[token] = max(last_write, history.get(token, last_write))
         all_masters = [*self.meta.masters.items(), *other.meta.masters.items()]
         masters = dict(_sort_by_end_time(all_masters, wall_s))
@@ -232,7 +231,7 @@ class SeatTableLineage(NamedTuple):
             merged_s=wall_s if was_split_brain else max(self.meta.merged_s, other.meta.merged_s),
         )
 
-    def _last_write_by_term(self) -> dict[str, list[int]]:
+    def _last_write_by_token(self) -> dict[str, list[int]]:
         """Return ``[term, last write number]`` by election token, including the current term."""
         history = dict(self.meta.history)
         if self.last_write.token:

@@ -47,14 +47,14 @@ def _has_content(path: Path) -> bool:
 
 
 def migrate_to_triad(state_dir: Path) -> None:
-    """Move the seats in a standalone server's database, if any, into the triad's local copy.
+    """Keep the checked-out seats when a single server becomes part of a three-server cluster.
 
-    On connecting, the server finds that etcd is missing these seats, and uploads them before the
-    triad grants any.
+    They move from its SQLite database to its on-disk copy of the etcd data. On connecting, the
+    server finds that etcd is missing them, and uploads them before the cluster grants any seats.
     """
     path = state_dir / seat_file.SEATS_FILE
     marker_path = state_dir / seat_file.MARK_FILE
-    # An empty database that has a marker file is corrupt. Open it, so that this is reported.
+    # The marker shows that the database was in use. If it is now empty, open it to report that.
     has_database = _has_content(path) or (path.exists() and marker_path.exists())
     if not has_database:
         return
@@ -62,7 +62,7 @@ def migrate_to_triad(state_dir: Path) -> None:
         closing(seat_file.SeatDatabase(state_dir)) as database,
         closing(open_local_copy(state_dir)) as local_copy,
     ):
-        # Convert the seats to etcd rows, as a single write with a synthetic election token.
+        # Convert the seats to etcd rows, as if a master had stored them all in one write.
         write_id = WriteId(term=database.term, token=f"{database.cluster}-{database.term}")
         rows = SeatTableCache().apply_records(
             list(database.records()), write_id, now=0.0, tombstone_ttl_s=0.0

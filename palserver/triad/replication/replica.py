@@ -75,9 +75,10 @@ class SeatTableReplica:
         return self._local_copy.lineage
 
     def apply(self, rows: Rows) -> None:
-        """Apply changed etcd keys to the in-memory table and to the local copy.
+        """Apply changed etcd keys to this replica, both in memory (``cache``) and on disk.
 
-        ``cache`` is None during the update, so that a failure partway through forces a reload.
+        A ``cache`` of None means that a full reload is due, so changes can be skipped. It is also
+        None during the update, so that a failure partway through forces that reload.
         """
         cache, self.cache = self.cache, None
         write_id = self.lineage.with_changes(rows).last_write

@@ -239,7 +239,7 @@ def changes_to_merge(
             if not tombstone or (is_foreign and has_borrowed_seat(seats)):
                 new_checkouts[key] = seats
     additions = _encode_without_conflicts(new_checkouts, etcd_cache.table)
-    return dict(_extend_ttls(etcd_rows, local_rows)) | deletions | additions
+    return dict(_rows_with_longer_local_ttl(etcd_rows, local_rows)) | deletions | additions
 
 
 def _encode_without_conflicts(checkouts: Mapping[str, list[SeatRecord]], table: SeatTable) -> Rows:
@@ -261,7 +261,7 @@ def _encode_without_conflicts(checkouts: Mapping[str, list[SeatRecord]], table: 
     return {key: _encode_seats(list(map(relocate, seats))) for key, seats in checkouts.items()}
 
 
-def _extend_ttls(
+def _rows_with_longer_local_ttl(
     etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]
 ) -> Iterator[tuple[str, bytes | None]]:
     """Yield an updated row for each checkout whose TTL is longer in the local copy than in etcd.
@@ -282,7 +282,7 @@ def _extend_ttls(
 def _find_checked_in(
     etcd_rows: Mapping[str, bytes], local_rows: Mapping[str, bytes]
 ) -> Iterator[str]:
-    """Yield the keys of checkouts that are held in etcd but checked in according to the copy.
+    """Yield the etcd keys to delete in a merge: checkouts that ``local_rows`` shows as released.
 
     Skips seats that several clients share (``DUP_GROUP``), since the others may still be running.
     """
