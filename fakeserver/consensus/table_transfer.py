@@ -131,14 +131,7 @@ class SnapshotFetcher:
         self._durable = durable
         self._transfer_id = number
         self._received_count = 0
-        self._common_version = last_common_version(durable.lineage, lineage)
-        self._diverged_records: tuple[Record, ...] = ()
-        if self._common_version != INITIAL_VERSION:
-            self._diverged_records = _records_since(durable.table, self._common_version)
-        if len(self._diverged_records) > MAX_DIVERGED_RECORDS:
-            # Requesting the peer's version of each would take too much space. Fetch everything.
-            self._common_version = INITIAL_VERSION
-            self._diverged_records = ()
+        self._common_version, self._diverged_records = _find_divergence(durable, lineage)
         self._staging_table = durable.table  # A placeholder until the first chunk arrives.
 
     def request_next_chunk(self, *, retry_at: float) -> PeerSend:
@@ -193,6 +186,23 @@ class SnapshotFetcher:
         if in_place:
             return self._durable.table
         return self._durable.table.copy_without(self._diverged_records)
+
+
+def _find_divergence(
+    durable: DurableState, peer_history: Lineage
+) -> tuple[RecordVersion, tuple[Record, ...]]:
+    """Return the last version shared with a peer, and the records changed locally since then.
+
+    To catch up, this node requests the peer's version of each of those records. If they would not
+    fit in one request, return the initial version, so that it downloads the whole table instead.
+    """
+    common_version = last_common_version(durable.lineage, peer_history)
+    changed: tuple[Record, ...] = ()
+    if common_version != INITIAL_VERSION:
+        changed = _records_since(durable.table, common_version)
+    if len(changed) > MAX_DIVERGED_RECORDS:
+        return INITIAL_VERSION, ()
+    return common_version, changed
 
 
 def _records_since(table: SeatTable, since: RecordVersion) -> tuple[Record, ...]:

@@ -46,11 +46,11 @@ class ReservedPort:
         if not CAN_HAND_OVER_SOCKETS:
             self.close()
             return None
-        if CAN_RESERVE or self._reserved is None:
-            # On Linux, the first socket stays bound to hold the port while the node is down.
-            listener = bind_socket(*self.address)
-        else:
+        if not CAN_RESERVE and self._reserved is not None:
+            # Only Linux can bind two sockets to a port, so give up the socket that reserves it.
             listener, self._reserved = self._reserved, None
+        else:
+            listener = bind_socket(*self.address)
         listener.listen(BACKLOG)
         return listener
 

@@ -42,14 +42,17 @@ class TableLogReplayer:
                 self._snapshot_base = entry.since
             self._snapshot_records += entry.records
         else:
-            # The transfer completed. Roll back to its base version, and apply the snapshot.
-            base = self._snapshot_base
-            self.records = {
-                key: record for key, record in self.records.items() if record.version <= base
-            }
-            self.lineage = entry.lineage
-            self._merge(self._snapshot_records)
-            self._snapshot_records = []
+            self._commit_snapshot(entry)
+
+    def _commit_snapshot(self, commit: AdoptPieces) -> None:
+        """Replace all changes since the last version shared with a peer by that peer's records."""
+        base = self._snapshot_base
+        self.records = {
+            key: record for key, record in self.records.items() if record.version <= base
+        }
+        self.lineage = commit.lineage
+        self._merge(self._snapshot_records)
+        self._snapshot_records = []
 
     def _merge(self, records: tuple[Record, ...] | list[Record]) -> None:
         """Merge records into the table, keeping the newest version of each seat or tombstone."""

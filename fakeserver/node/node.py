@@ -174,7 +174,7 @@ class NodeStateMachine:
             self._replica.write(decision.records, now)
 
     def _process_pending_requests(self, now: float) -> float:
-        """Respond to waiting requests after a consensus change, and prune old tombstones.
+        """Start or stop serving to match the consensus state, and respond to waiting clients.
 
         Returns:
             When to run again: the next request timeout or lease expiry.
@@ -183,20 +183,26 @@ class NodeStateMachine:
         if self._service:
             self._respond_to_committed()
             self._fail_timed_out(now)
-        # Check this after responding, because a handover waits for all pending responses.
+        self._finish_handover_if_drained(now)  # This waits for the responses above.
+        if self._service is None and self._replica.state is ReplicaState.SERVING:
+            self._start_serving(now)
+        if self._long_polls.requests:
+            self._process_long_polls(now)
+        self._prune_tombstones_if_due(now)
+        return self._next_client_deadline(now)
+
+    def _finish_handover_if_drained(self, now: float) -> None:
+        """Complete a planned change of master once the pending responses have been sent."""
         pending_count = len(self._uncommitted.waiting)
         is_draining = self._replica.state is ReplicaState.DRAINING
         if is_draining and self._replica.finish_drain(now, pending_responses=pending_count):
             self._replica.run_timers(now)
             self._stop_serving_if_deposed(now)
-        if self._service is None and self._replica.state is ReplicaState.SERVING:
-            self._start_serving(now)
-        if self._long_polls.requests:
-            self._process_long_polls(now)
+
+    def _prune_tombstones_if_due(self, now: float) -> None:
         if now >= self._next_prune_at:
             self._next_prune_at = now + self.config.heartbeat_s
             self._replica.durable.table.prune_tombstones(before=now - self._tombstone_lifetime_s)
-        return self._next_client_deadline(now)
 
     def _next_client_deadline(self, now: float) -> float:
         """Return when the next request times out or, on the master, the next lease expires."""

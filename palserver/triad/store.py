@@ -443,7 +443,7 @@ class EtcdStore:
         is_lease_valid = clock.elapsed_s() < self._elector.lease_valid_until
         peers = cluster.peers if is_lease_valid else []
         peer_roles = {cluster.get_role(peer.server) for peer in peers}
-        can_serve = peer_roles and not cluster.repair_source
+        can_serve = peer_roles and not cluster.is_etcd_missing_data
         master = cluster.get_role(cluster.master) if can_serve else None
         cluster_id, term = self._advertised_cluster_and_term(lineage)
         max_lease_ttl_s = max(self.lease_ttl_s, self.session.lease_ttl_s)

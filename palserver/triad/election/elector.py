@@ -116,18 +116,24 @@ class MasterElector:
         """Record the latest state from etcd, and step down if this server may no longer serve."""
         self.cluster = cluster
         self.lease_valid_until = self.session.valid_until
-        needs_repair = bool(cluster.repair_source)
+        needs_repair = cluster.is_etcd_missing_data
         if needs_repair:
             self._repair_needed_since = min(self._repair_needed_since, clock.elapsed_s())
         else:
             self._repair_needed_since = NEVER
-        # The license requires a running peer, even if etcd has a quorum without one. And if etcd
-        # has lost data, seats in use would appear free until it is repaired.
-        may_serve = self.session.holds_master_key and cluster.peers and not needs_repair
+        if self._must_step_down(has_lost_data=needs_repair):
+            self.step_down()
+
+    def _must_step_down(self, *, has_lost_data: bool) -> bool:
+        """Whether this server must stop serving clients, if it is master.
+
+        A master needs the leader lock, a running peer (a condition of the license), and complete
+        data in etcd, without which seats in use would appear free.
+        """
+        may_serve = self.session.holds_master_key and self.cluster.peers and not has_lost_data
         # A term is either writable or read-only, so it ends when etcd fills up or recovers.
         has_mode_changed = self._is_read_only != self.etcd_health.is_full
-        if not may_serve or self._must_release_key or has_mode_changed:
-            self.step_down()
+        return not may_serve or self._must_release_key or has_mode_changed
 
     async def run_cycle(self) -> None:
         """Take the next election step after a poll. Raises EtcdError.
@@ -138,7 +144,7 @@ class MasterElector:
         """
         session = self.session
         cluster = self.cluster
-        token = cluster.lineage.last_write.token
+        token = cluster.lineage.last_write.token  # The unique ID of the latest election.
         was_last_master = token == session.election_token
         if self._repair_task:
             if self._repair_task.done():
@@ -170,7 +176,9 @@ class MasterElector:
         # Postpone the failback while etcd has lost data or is full. A full etcd cannot record an
         # election, so there would be no master to renew the held seats.
         return (
-            cluster.should_fail_back and not cluster.repair_source and not self.etcd_health.is_full
+            cluster.should_fail_back
+            and not cluster.is_etcd_missing_data
+            and not self.etcd_health.is_full
         )
 
     @property
@@ -179,32 +187,32 @@ class MasterElector:
 
         This neither deposes an active master nor prevents a repair of etcd.
         """
-        if self.fence or self.cluster.repair_source:
+        if self.fence or self.cluster.is_etcd_missing_data:
             return False
         return bool(self.prober.standalone_tracker.servers)
 
-    def _is_candidate(self) -> bool:
-        """Whether this server may try to acquire the master key (the leader lock) now.
-
-        It needs the key either to serve or to repair etcd after data loss.
-        """
+    def _is_eligible(self) -> bool:
+        """Whether this server wants the leader lock, is allowed to hold it, and could get it."""
         cluster = self.cluster
         session = self.session
+        last_election = cluster.lineage.last_write.token
+        wants_lock = self._term_future is not None and not self._term_future.done()
+        # An unheld lock is not enough, because its last holder may still be serving.
+        is_available = session.holds_master_key or session.is_takeover_safe(last_election)
+        return wants_lock and is_available and bool(cluster.peers) and cluster.may_hold_master_key
+
+    def _is_candidate(self) -> bool:
+        """Whether this server should run for master now, to serve or to repair etcd's data.
+
+        Also tracks how long it has been eligible, since it may have to wait for other servers.
+        """
+        cluster = self.cluster
         now = clock.elapsed_s()
         last_write = cluster.lineage.last_write
-        wants_to_be_master = self._term_future is not None and not self._term_future.done()
-        # A missing key is not enough, because its last holder may still be serving.
-        is_key_available = session.holds_master_key or session.is_takeover_safe(last_write.token)
-        is_eligible = (
-            wants_to_be_master
-            and is_key_available
-            and cluster.peers
-            and cluster.may_hold_master_key
-        )
-        if not is_eligible or self._would_cause_split_brain:
+        if not self._is_eligible() or self._would_cause_split_brain:
             self._eligible_since = NEVER
             return False
-        if cluster.repair_source:
+        if cluster.is_etcd_missing_data:
             return self._may_start_repair(now)
         self._eligible_since = min(self._eligible_since, now)
         # First rule out that a peer started serving standalone while there was no quorum.
@@ -263,17 +271,17 @@ class MasterElector:
         previous = self.cluster.lineage
         # A full etcd cannot record an election, so the key's holder resumes its term read-only.
         if self.etcd_health.is_full:
-            if session.holds_master_key and not self.cluster.repair_source:
+            if session.holds_master_key and not self.cluster.is_etcd_missing_data:
                 self._begin_term(is_read_only=True)
             return
         # Stop following etcd's changes, since a master updates its replica itself.
         await self.table_watch.stop()
         lineage = self._propose_term(previous, local)
-        if self.cluster.repair_source:
+        if self.cluster.is_etcd_missing_data:
             replica.record_repair_attempt(previous.last_write, lineage.last_write.token)
         if not await session.acquire_master_key(local.server, previous, lineage):
             self.request_poll()  # Lost the election, so refresh the cluster state.
-        elif self.cluster.repair_source:
+        elif self.cluster.is_etcd_missing_data:
             self._repair_task = asyncio.create_task(
                 replica.repair(previous.last_write, lineage, session.fencing_condition())
             )
@@ -299,8 +307,7 @@ class MasterElector:
             self.prober.max_standalone_term,
         )
         term = max(known_terms) + 1
-        # A standalone server's table was never in etcd, so its absence does not imply a restore.
-        was_etcd_restored = self.cluster.repair_source and not local_copy.meta.is_standalone
+        was_etcd_restored = self._was_etcd_restored_from_backup()
         if was_etcd_restored:
             # The local copy may come from a backup too, so clients may have seen even later terms.
             term = max(term, local_copy.term_after_restore(clock.wall_s()))
@@ -310,6 +317,10 @@ class MasterElector:
         if local.history and not was_etcd_restored:
             lineage = lineage.with_master(local.history, local.name, clock.wall_s())
         return lineage
+
+    def _was_etcd_restored_from_backup(self) -> bool:
+        """Whether etcd lacks data that it once had. A standalone server's was never in etcd."""
+        return self.cluster.is_etcd_missing_data and not self.replica.lineage.meta.is_standalone
 
     def _begin_term(self, *, is_read_only: bool) -> None:
         """Start serving after winning an election, by resolving the future from `next_term`.

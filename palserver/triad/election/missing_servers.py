@@ -37,6 +37,9 @@ from palserver.model.addresses import DEFAULT_PORTS
 from palserver.store.seat_file import MAX_CLOCK_TERM
 from palserver.triad.election.split_brain import StandaloneServerTracker, is_unrelated_server
 
+MAX_PLAUSIBLE_TERM = 2 * MAX_CLOCK_TERM
+"""The highest term that a server derives from its clock, plus ample room for later terms."""
+
 
 @dataclass
 class _ProbeResults:
@@ -119,7 +122,7 @@ class MissingServerProber:
             results.serving_standalone[server] = escape_unprintable(status["node"], limit=300)
             cluster_id = escape_unprintable(status["cluster"], limit=300)
             self.standalone_cluster_and_term = cluster_id, term
-            if self.max_standalone_term < term <= 2 * MAX_CLOCK_TERM:
+            if self.max_standalone_term < term <= MAX_PLAUSIBLE_TERM:
                 self.max_standalone_term = term
 
     async def _fetch_status(self, line: ServerLine, port: int) -> tuple[httpx.URL, Any]:

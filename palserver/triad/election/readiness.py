@@ -51,18 +51,7 @@ def find_local_member_url(urls: Sequence[str], host: str, other_hosts: Sequence[
     """
 
     def matches(url: str, server_host: str) -> bool:
-        """Whether an etcd member's URL appears to point to the machine ``server_host``."""
-        url_name = normalize_host(urlsplit(url).hostname or "")
-        server_name = normalize_host(server_host)
-        # ``lic1`` also matches ``lic1.example.com``.
-        is_short_form = (
-            url_name == server_name.partition(".")[0] or server_name == url_name.partition(".")[0]
-        )
-        # A loopback URL always refers to this machine, whatever its host name is.
-        is_via_loopback = (
-            server_host == host and _is_localhost(url_name) and not _is_localhost(server_name)
-        )
-        return url_name == server_name or is_short_form or is_via_loopback
+        return _url_points_to(url, server_host, is_this_machine=server_host == host)
 
     candidates = [
         url
@@ -70,6 +59,19 @@ def find_local_member_url(urls: Sequence[str], host: str, other_hosts: Sequence[
         if matches(url, host) and not any(matches(url, other) for other in other_hosts)
     ]
     return candidates[0] if len(candidates) == 1 else ""
+
+
+def _url_points_to(url: str, host: str, *, is_this_machine: bool) -> bool:
+    """Guess from the names alone whether ``url`` points to the machine ``host``."""
+    url_name = normalize_host(urlsplit(url).hostname or "")
+    host_name = normalize_host(host)
+    # ``lic1`` also matches ``lic1.example.com``.
+    is_short_form = (
+        url_name == host_name.partition(".")[0] or host_name == url_name.partition(".")[0]
+    )
+    # A loopback URL always refers to this machine, whatever its host name is.
+    is_via_loopback = is_this_machine and _is_localhost(url_name) and not _is_localhost(host_name)
+    return url_name == host_name or is_short_form or is_via_loopback
 
 
 def _is_localhost(host: str) -> bool:

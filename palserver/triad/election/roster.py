@@ -116,8 +116,8 @@ class ClusterState:
         After a migration from one server to three, clients still hold seats from the original, and
         starting without it would grant them twice.
         """
-        if self.is_bootstrapped or self.repair_source:
-            return []
+        if self.is_bootstrapped or self.is_etcd_missing_data:
+            return []  # The cluster has a seat table already, in etcd or on a server's disk.
         required = {server for info in (self.local, *self.peers) for server in info.awaits}
         return [server for server in self.local.servers if server in required]
 
@@ -175,6 +175,11 @@ class ClusterState:
         was_master = any(info.history in meta.masters for info in (self.local, *self.peers))
         is_owner_running = not owners.isdisjoint(self.other_servers)
         return not was_master or is_owner_running
+
+    @property
+    def is_etcd_missing_data(self) -> bool:
+        """Whether a server has seat data on disk that must be written to etcd before serving."""
+        return bool(self.repair_source)
 
     @property
     def repair_source(self) -> str:

@@ -65,6 +65,11 @@ class MasterLeaseExpiry(NamedTuple):
     queried_at: float = LONG_AGO
     expires_by: float = NEVER
 
+    def is_current(self, token: str, lease_ttl_s: int, now: float) -> bool:
+        """Whether this is for the given term, and too recent to concern an earlier expiry."""
+        stale_at = self.queried_at + _time_until_nearly_expired(lease_ttl_s)
+        return now < stale_at and self.token == token
+
 
 class EtcdLeaseRenewal(NamedTuple):
     """A lease renewal that etcd has acknowledged.
@@ -209,9 +214,7 @@ class EtcdSession:
         if "grantedTTL" not in response or get_raft_term(response) < self._raft_term:
             return
         now = clock.elapsed_s()
-        # Keep an earlier observation, unless the lease had time to be renewed and run down again.
-        stale_at = observed.queried_at + _time_until_nearly_expired(int(response["grantedTTL"]))
-        is_already_recorded = now < stale_at and observed.token == token
+        is_already_recorded = observed.is_current(token, int(response["grantedTTL"]), now)
         is_expiring = int(response.get("TTL", 0)) <= 0  # etcd rounds down to whole seconds.
         if not is_expiring:
             self._master_expiry = MasterLeaseExpiry()

@@ -143,7 +143,7 @@ class SeatTableLineage(NamedTuple):
         """Whether this table is exactly one write ahead of ``previous``, so that none was missed.
 
         For example, write 17 of term 4 is followed by either write 18 of term 4, or write 0 of term
-        5, which is the election.
+        5, which is the election. Replicas check this because an etcd watch can drop events.
         """
         new = self.last_write
         old = previous.last_write
@@ -171,19 +171,13 @@ class SeatTableLineage(NamedTuple):
     def with_new_term(
         self, term: int, servers: list[str], wall_s: float, local_meta: SeatTableMetadata
     ) -> SeatTableLineage:
-        """Return the write ID and metadata that a candidate stores in etcd to start ``term``.
+        """Return the record that a candidate writes to etcd to start ``term`` as master.
 
-        The previous term is added to the bounded history, and the new one gets a random election
-        token. ``servers`` are the server IDs in the candidate's license.
+        It has a random token that identifies the election, and the IDs of the cluster's
+        ``servers``. ``local_meta`` is the metadata on the candidate's disk.
         """
-        terms = sorted(self._last_write_by_token().items(), key=lambda item: item[1])
-        pruned_terms = [number for _, (number, _) in terms[:-MAX_HISTORY_TERMS]]
-        meta = replace(
-            self.meta,
-            history=dict(terms[-MAX_HISTORY_TERMS:]),
-            forgotten=max([self.meta.forgotten, *pruned_terms]),  # The last pruned term.
-            servers=servers,
-        )
+        history, last_pruned_term = self._prune_history()
+        meta = replace(self.meta, history=history, forgotten=last_pruned_term, servers=servers)
         if not meta.cluster:
             # etcd is empty. Prefer the local copy's cluster ID, so that clients recognize the triad
             # and keep their seats.
@@ -230,6 +224,12 @@ class SeatTableLineage(NamedTuple):
             repaired_s=wall_s if was_data_lost else self.meta.repaired_s,
             merged_s=wall_s if was_split_brain else max(self.meta.merged_s, other.meta.merged_s),
         )
+
+    def _prune_history(self) -> tuple[dict[str, list[int]], int]:
+        """Return the last writes of the most recent terms, and the highest term ever left out."""
+        entries = sorted(self._last_write_by_token().items(), key=lambda item: item[1])
+        pruned_terms = [term for _token, (term, _writes) in entries[:-MAX_HISTORY_TERMS]]
+        return dict(entries[-MAX_HISTORY_TERMS:]), max([self.meta.forgotten, *pruned_terms])
 
     def _last_write_by_token(self) -> dict[str, list[int]]:
         """Return ``[term, last write number]`` by election token, including the current term."""
