@@ -154,9 +154,9 @@ class LicenseRequestDispatcher:
     ) -> RequestDecision:
         """Revoke checkouts for the administrator, with tombstones so clients cannot reclaim them.
 
-        Borrowed seats may still be in use offline, so they are only freed with ``force``. The
-        response lists the checkouts that were ``removed`` and those that remain ``borrowed``. The
-        caller must apply and store the decision's records.
+        Until its borrow period ends, a seat may be in use offline, so it is only freed with
+        ``force``. The response lists the checkouts that were ``removed`` and those that remain
+        ``borrowed``. The caller must apply and store the decision's records.
         """
         state = self.state
         body: dict[str, list[object]] = {"removed": [], "borrowed": []}
@@ -173,7 +173,7 @@ class LicenseRequestDispatcher:
         version = state.write_log.next_version
         records, events = state.release(ids, now, reason="REMOVED")
         for record in build_tombstones(state.table, ids, version, state.config.wall_epoch_s + now):
-            state.extend_lease(require_grant(record), now)
+            state.extend_lease(require_grant(record), now)  # Tombstones expire like leases.
             records.append(record)
         state.update_indexes(records)
         return state.build_decision(ApiResponse(status=200, body=body), records, events)

@@ -160,8 +160,8 @@ class MasterTermState:
     def extend_lease(self, grant: SeatGrant, now: float) -> None:
         """Reset the expiry timer of a lease or queue entry to one TTL from ``now``.
 
-        For a borrowed seat, the TTL starts when the borrow period ends, because the borrower's
-        clock may be behind (rule B5 in high-availability.md).
+        A seat borrowed for offline use expires one TTL after its borrow period instead, in case the
+        borrower's clock is behind. For all other grants, ``borrowed_until`` is 0.
         """
         borrow_period_s = grant.borrowed_until - grant.granted_at
         borrow_end = grant.borrowed_until - self.config.safe_epoch_s  # Unix to monotonic time.

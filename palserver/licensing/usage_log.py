@@ -65,7 +65,8 @@ class UsageEvent:
             lines.append(f"Loan of {escape_as_word(self.feature)} to {client} until {until}")
         if address := self.address:
             lines.append(f"Address of {client} is {escape_as_word(address)}")
-        # Frequent denials are aggregated, per client or per address. Report how many this covers.
+        # To avoid flooding the log, one entry can summarize many denials: either of this client
+        # ("repeats"), or of any clients at the same IP address ("others").
         if repeats := self.details.get("repeats"):
             lines.append(f"The denial of {client} stands for {repeats} since it was last logged")
         if others := self.details.get("others"):

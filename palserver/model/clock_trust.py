@@ -62,15 +62,14 @@ class ClockJumpMonitor:
     def __init__(
         self, wall_s: float, elapsed_s: float, saved: SavedClockState | None = None
     ) -> None:
-        """Start monitoring, using the previous run's ``saved`` state to detect a jump since then.
+        """Start watching for jumps of the wall clock relative to the monotonic ``elapsed_s``.
 
-        After a jump, the wall clock is distrusted for a while. ``elapsed_s`` is monotonic time.
+        The clock is assumed to be correct, unless the previous run's ``saved`` state shows a jump.
         """
         self.local = ClockOffsets(wall_s - elapsed_s, wall_s - elapsed_s)
-        self.peers: Mapping[str, ClockOffsets] = {}
-        self.last_known_peers: Sequence[ClockOffsets] = ()
-        self._distrust_until = 0.0
-        # If true, the trusted time is behind by the unknown length of the downtime.
+        self.peers: Mapping[str, ClockOffsets] = {}  # The other servers that are running.
+        self.last_known_peers: Sequence[ClockOffsets] = ()  # Includes those that are down.
+        self._accept_jump_at = 0.0
         self._jumped_while_stopped = False
         if saved is not None:
             self._restore(saved, wall_s, elapsed_s)
@@ -86,11 +85,11 @@ class ClockJumpMonitor:
         if jump_s and -CLOCK_JUMP_THRESHOLD_S < downtime_s < abs(jump_s) - CLOCK_JUMP_THRESHOLD_S:
             # The previous run saw a jump that has not been corrected, so keep distrusting it.
             self.local = self.local._replace(trusted_s=self.local.wall_s - jump_s)
-            self._distrust_until = saved.doubted_until_s - self.local.wall_s
+            self._accept_jump_at = saved.doubted_until_s - self.local.wall_s
         elif not _is_plausible_downtime(wall_s - saved.trusted_s):
             # The clock jumped while the server was stopped, so resume from the last trusted time.
             offsets = ClockOffsets(self.local.wall_s, saved.trusted_s - elapsed_s)
-            self._start_distrust(offsets, elapsed_s)
+            self._record_jump(offsets, elapsed_s)
             self._jumped_while_stopped = True
 
     @property
@@ -142,16 +141,16 @@ class ClockJumpMonitor:
         offset_s = wall_s - elapsed_s
         step_s = offset_s - self.local.wall_s
         if abs(step_s) > CLOCK_JUMP_THRESHOLD_S:
-            self._start_distrust(self.local._replace(wall_s=offset_s), elapsed_s)
+            self._record_jump(self.local._replace(wall_s=offset_s), elapsed_s)
             downtime_s = offset_s - self.local.trusted_s
             if self._jumped_while_stopped and _is_plausible_downtime(downtime_s):
                 # The clock was wrong at startup and has now been corrected.
-                self._distrust_until = elapsed_s
+                self._accept_jump_at = elapsed_s
         elif not self.has_unconfirmed_jump:
             self.local = ClockOffsets(offset_s, offset_s)
         elif abs(step_s) > 1:  # Follow small adjustments, but ignore jitter.
             self.local = self.local._replace(wall_s=offset_s)
-        if self._is_confirmed(offset_s) or elapsed_s >= self._distrust_until:
+        if self._is_confirmed(offset_s) or elapsed_s >= self._accept_jump_at:
             self.local = ClockOffsets(offset_s, offset_s)
             self._jumped_while_stopped = False
 
@@ -164,13 +163,13 @@ class ClockJumpMonitor:
         """Return the state to save so that the next run can detect a jump."""
         wall_s, trusted_s = self.local
         return SavedClockState(
-            wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._distrust_until
+            wall_s + elapsed_s, trusted_s + elapsed_s, wall_s + self._accept_jump_at
         )
 
     def alerts(self) -> Iterator[Alert]:
         """Yield alerts for an unconfirmed clock jump and for clock skew between servers."""
         if self.has_unconfirmed_jump:
-            until = format_utc(self.local.wall_s + self._distrust_until)[:16].replace("T", " ")
+            until = format_utc(self.local.wall_s + self._accept_jump_at)[:16].replace("T", " ")
             yield Alert(
                 kind="clock",
                 text="The clock has jumped and is now"
@@ -198,10 +197,10 @@ class ClockJumpMonitor:
                     f" {_format_offset(ahead_s)}. Synchronize all three servers with NTP.",
                 )
 
-    def _start_distrust(self, offsets: ClockOffsets, elapsed_s: float) -> None:
+    def _record_jump(self, offsets: ClockOffsets, elapsed_s: float) -> None:
         self.local = offsets
         jump_s = abs(offsets.wall_s - offsets.trusted_s)
-        self._distrust_until = elapsed_s + min(max(jump_s, MIN_DISTRUST_S), MAX_DISTRUST_S)
+        self._accept_jump_at = elapsed_s + min(max(jump_s, MIN_DISTRUST_S), MAX_DISTRUST_S)
 
 
 def _clocks_agree(first_s: float, second_s: float) -> bool:

@@ -102,8 +102,8 @@ def valid_spans(
 def _cap_overdraft(spans: list[SeatSpan], limit: int) -> None:
     """Trim the overdraft ranges (seats beyond the purchased count) in place to ``limit`` in total.
 
-    Licenses in the same overlap group are alternatives that share their seats. If the first has
-    been allowed 2 overdraft seats, the others also get 2 without using up more of the limit.
+    For example, a limit of 3 trims two ranges of 2 seats to 2 and 1. Licenses with the same
+    ``overlap_group`` are alternatives whose seats do not add up, so both of those would keep 2.
     """
     remaining = limit
     overdraft_by_group = Counter[str]()

@@ -215,7 +215,7 @@ class SeatAllocator:
         if not can_take_over(request, grant):
             return None
         licensed = self._licensed_spans(feature)
-        if not self._has_room_for_takeover(request, grant, licensed):
+        if not self._can_reuse_seats(request, grant, licensed):
             return None
         # No additional seat is taken, so MAX only denies a holder who is already over the limit.
         if error := self._check_usage_limits(replace(request, count=0)):
@@ -245,15 +245,16 @@ class SeatAllocator:
             request=request, seat_indexes=indexes, relocations=relocations, group=group
         )
 
-    def _has_room_for_takeover(
+    def _can_reuse_seats(
         self, request: Checkout, old_grant: SeatGrant, licensed: list[SeatSpan]
     ) -> bool:
-        """Whether the license has room for ``request`` to take over the seats of ``old_grant``.
+        """Whether the seats of ``old_grant``, once released, could be granted to ``request``.
 
-        A takeover, such as borrowing a leased seat, needs no extra seats. It still fails if the
-        license has shrunk: with 5 seats held and only 3 licensed, releasing one frees nothing.
+        A client swaps one checkout for another in this way to take its seat offline, for example.
+        This fails if the license has shrunk: with 5 seats held and only 3 licensed, releasing one
+        frees nothing.
         """
-        # If several checkouts share the seats, their group's owner holds them.
+        # Shared seats are all recorded under one checkout, and are swapped together.
         group_owner = self.groups.owner(old_grant.group)
         grant = require_grant(group_owner) if group_owner else old_grant
         # Other checkouts may keep sharing these seats, so check for the highest version in use.
@@ -291,7 +292,7 @@ class SeatAllocator:
             current_lines = lines_for_seats(licensed, ineligible)
             spans = [
                 span
-                for span in self._filter_spans_for_group(spans, current_lines, others)
+                for span in self._filter_compatible_spans(spans, current_lines, others)
                 if all(span.line.shared_by == line.shared_by for line in current_lines)
                 and all(covers_version(span.line, require_grant(seat).version) for seat in others)
             ]
@@ -341,10 +342,11 @@ class SeatAllocator:
     def _allocate_feature_and_suite(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
     ) -> list[SeatAllocation] | ApiResponse:
-        """Allocate seats for a feature and, if ``suite`` is set, for the suite that licenses it.
+        """Allocate seats for a feature, and for the product bundle (``suite``) it is sold in.
 
-        ``spans`` are the feature's eligible seat ranges. The checkout needs both allocations, so
-        the first error is returned if either fails.
+        For example, if DRAW is sold as part of OFFICE, a checkout of DRAW needs one seat of each,
+        and fails if either is unavailable. ``suite`` is "" for a feature sold separately. ``spans``
+        are the ranges of the feature's seats to choose from.
         """
         pool_requests = self._split_by_pool(request, suite, spans)
         if isinstance(pool_requests, ApiResponse):
@@ -452,7 +454,7 @@ class SeatAllocator:
         can_rewrite = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
         members = self.groups.members(grant.group) if can_rewrite else []
         if ineligible := sorted(index for index in to_share if not _contains_seat(spans, index)):
-            spans = self._filter_spans_for_group(
+            spans = self._filter_compatible_spans(
                 spans, lines_for_seats(licensed, ineligible), [owner, *members]
             )
             if not spans:
@@ -472,13 +474,14 @@ class SeatAllocator:
             regrouped_members=members if released or group != grant.group else (),
         )
 
-    def _filter_spans_for_group(
+    def _filter_compatible_spans(
         self, spans: list[SeatSpan], current_lines: list[PoolLicenseLine], members: list[SeatRecord]
     ) -> list[SeatSpan]:
-        """Return the seat ranges that a sharing group can move to without affecting its members.
+        """Return the seat ranges that running applications can be moved to without noticing.
 
-        Their applications keep running, so the new license line must have the same VENDOR_STRING as
-        the current ones. For suite seats, it must also cover the component versions in use.
+        ``members`` are their checkouts, and ``current_lines`` the licenses they use now. An
+        application can read its license's vendor string, so that must stay the same. If it runs as
+        part of a product bundle (suite), the new license must also include its version.
         """
         grants = map(require_grant, members)
         suite_grants = [grant for grant in grants if grant.id.startswith(SUITE_PREFIX)]
@@ -502,6 +505,8 @@ class SeatAllocator:
         rule (DUP_GROUP), and the name must not be in use.
         """
         lines = lines_for_seats(spans, indexes)
+        # Older servers let any checkout up to the name's version join the group, so naming it
+        # after a 2.0 line would let users run 2.0 on the group's 1.0 seats.
         oldest_line = min(lines, key=lambda line: version_key(line.version))
         name = group_name(request.feature, oldest_line, request.holder)
         same_sharing_rule = all(line.shared_by == oldest_line.shared_by for line in lines)
@@ -575,7 +580,12 @@ class SeatAllocator:
         reusable_indexes: list[int],
         group_owner: SeatGrant | None = None,
     ) -> SeatSelector:
-        """Create the selector that picks specific seats for ``request`` from the eligible ones."""
+        """Create the selector that decides which numbered seats ``request`` gets.
+
+        ``licensed`` has all of the feature's seats, and ``eligible`` those that suit the request.
+        ``reusable_indexes`` are seats that the client already holds and may use again.
+        ``group_owner`` is the checkout that it will share seats with, if any.
+        """
         return SeatSelector(
             table=self.table,
             groups=self.groups,
@@ -635,11 +645,11 @@ class SeatAllocator:
         )
 
     def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
-        """Yield the checkouts that were queued before ``request`` and compete for the same pool.
+        """Yield the checkouts that have waited longer than ``request`` for the same seats.
 
-        Those that MAX or RESERVE currently blocks are skipped, to avoid head-of-line blocking. If
-        the pool is a suite (a product bundle), checkouts of its components compete for it too, and
-        are yielded as requests for the suite.
+        Those blocked by a quota or by other users' reservations are skipped, so that they do not
+        hold up the queue. If DRAW is sold in the suite OFFICE, a checkout waiting for DRAW also
+        needs an OFFICE seat, and so counts as waiting for OFFICE.
         """
         if not self.queue.by_feature:
             return

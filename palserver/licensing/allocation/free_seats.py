@@ -69,8 +69,10 @@ class FreeSeatCounter:
         self._total_free = count_seats(licensed) - table.seats_in_use(feature)
 
         # Usage per RESERVE rule, if there are any, and our tentative changes to it.
-        self._counts = counts if counts and counts.rules.reserve_rules(feature) else None
-        self._pending_reserved = Counter[ReserveLines]()
+        self._reservation_counts = (
+            counts if counts and counts.rules.reserve_rules(feature) else None
+        )
+        self._simulated_reservation_usage = Counter[ReserveLines]()
 
         # Usage per version only matters if the seats are not all interchangeable.
         self._versions = {version_key(span.line.version) for span in licensed}
@@ -83,24 +85,24 @@ class FreeSeatCounter:
         for index in reusable_indexes:
             if seat := table.get_seat(feature, index):
                 grant = require_grant(seat)
-                reserve_lines = self._matching_reserve_lines(grant.holder_with_metadata)
-                self._adjust_held({grant.requirement: 1}, reserve_lines, sign=-1)
+                reservation_ids = self._matching_reservations(grant.holder_with_metadata)
+                self._simulate_usage({grant.requirement: 1}, reservation_ids, sign=-1)
 
     def set_aside(self, request: Checkout, seats: int) -> None:
         """Count ``seats`` more seats as held, on behalf of the queued ``request``."""
         requirement = request.version, bool(request.for_s)
-        self._adjust_held({requirement: seats}, self._matching_reserve_lines(request.client), 1)
+        self._simulate_usage({requirement: seats}, self._matching_reservations(request.client), 1)
 
     def count_as_free(self, owner: SeatGrant) -> None:
         """Count the seats of ``owner`` as free, because the new checkout takes them over."""
-        self._adjust_held(self._groups.group_usage_by_version(owner), (), -1)
+        self._simulate_usage(self._groups.group_usage_by_version(owner), (), -1)
 
     def has_seats_for_version(self, request: Checkout, reserved_for_others: int) -> bool:
         """Whether enough unreserved seats cover the version and, if needed, allow borrowing."""
         free = self._count_free_for_version(request.version)
         if free is not None and free - reserved_for_others < request.count:
             return False
-        return self._count_free_given_borrowing(request) >= request.count
+        return self._count_free_within_borrow_limits(request) >= request.count
 
     def get_availability(self, request: Checkout) -> SeatAvailability:
         """Count the free seats that suit a checkout, and how many of them it is allowed to take.
@@ -109,24 +111,26 @@ class FreeSeatCounter:
         are assumed to need the highest version, since we cannot know what they will request.
         """
         free_for_version = self._count_free_for_version(request.version)
-        free = self._count_free_given_borrowing(request)
+        free = self._count_free_within_borrow_limits(request)
         if free_for_version is not None:
             free = min(free, free_for_version)
-        if self._counts is None or free <= 0:  # No reservations, or nothing to divide.
+        if self._reservation_counts is None or free <= 0:  # No reservations, or nothing to divide.
             return SeatAvailability(free, free)
 
-        reservations = self._counts.reservations(self._feature)
-        reserve_lines = self._matching_reserve_lines(request.client)
-        if len(self._versions) == 1 and not self._pending_reserved:
+        reservations = self._reservation_counts.reservations(self._feature)
+        reservation_ids = self._matching_reservations(request.client)
+        if len(self._versions) == 1 and not self._simulated_reservation_usage:
             # Fast path: skip matching holders to reservations if the request fits regardless.
             fits_unreserved = free - reservations.total >= request.count
-            if fits_unreserved or reservations.is_guaranteed(reserve_lines, request.count):
+            if fits_unreserved or reservations.is_guaranteed(reservation_ids, request.count):
                 return SeatAvailability(free, min(free, request.count))
 
         reserved_for_client, still_reserved = reservations.preview_checkout(
-            reserve_lines, request.count, self._pending_reserved
+            reservation_ids, request.count, self._simulated_reservation_usage
         )
-        reserved_any_version = self._counts.rules.count_reserved_for_any_version(self._feature)
+        reserved_any_version = self._reservation_counts.rules.count_reserved_for_any_version(
+            self._feature
+        )
         reserved_highest_version = min(still_reserved, reserved_any_version)
         usable = self._total_free - still_reserved
         if free_for_version is not None:
@@ -135,11 +139,10 @@ class FreeSeatCounter:
         return SeatAvailability(free, allowed, reserved_highest_version)
 
     def _count_free_for_version(self, version: str) -> int | None:
-        """Count the seats available for ``version``, or return None if every seat covers it.
+        """Count how many more users can run ``version``; None if the version is no restriction.
 
-        A seat counts as available if its holder runs an older version and could use an older seat.
-        For example, a pool has five 1.0 seats and two 2.0 seats. If the 2.0 seats are held by one
-        user of 2.0 and one user of 1.0, one of them is still available for 2.0.
+        A seat runs its own version or any older one. With five 1.0 seats and two 2.0 seats, only
+        two users can run anything newer than 1.0. If one already does, the result for 2.0 is 1.
         """
         # A pool defined without a license file has one empty line, and covers every version.
         if not any(span.line.seats for span in self._licensed):
@@ -153,7 +156,7 @@ class FreeSeatCounter:
         )
         return min(limits, default=None)
 
-    def _count_free_given_borrowing(self, request: Checkout) -> int:
+    def _count_free_within_borrow_limits(self, request: Checkout) -> int:
         """Count the seats available to a checkout when only some license lines allow borrowing.
 
         Borrowers are confined to those lines, where they can crowd out newer versions. For example,
@@ -199,10 +202,8 @@ class FreeSeatCounter:
         Newer versions cannot run on older seats, so this limits how many more of them can start.
         For example, with three 2.0 seats and two users of 2.0, a floor of 1.0 gives 1.
 
-        Args:
-            lease_floor: The exclusive lower version bound for regular leases, and for license lines
-                that do not allow borrowing. None excludes both.
-            borrow_floor: The same for borrowed seats, and for lines that allow borrowing.
+        Only some seats can be borrowed for offline use, so those seats and their borrowers have a
+        separate floor. Pass ``lease_floor=None`` to count only them.
         """
 
         def is_above(version: str, *, for_borrowing: bool) -> bool:
@@ -221,21 +222,22 @@ class FreeSeatCounter:
         )
         return count_seats(spans, self._licensed) - held
 
-    def _adjust_held(
-        self, usage: Mapping[SeatRequirement, int], reserve_lines: ReserveLines, sign: int
+    def _simulate_usage(
+        self, usage: Mapping[SeatRequirement, int], reservation_ids: ReserveLines, sign: int
     ) -> None:
-        """Tentatively count seats as held (``sign=1``) or free (``sign=-1``) in this snapshot.
+        """Pretend that a client took (``sign=1``) or released (``sign=-1``) some seats.
 
-        ``usage`` maps ``(version, is_borrowed)`` to a seat count. ``reserve_lines`` identifies the
-        reservations that the seats' holder can draw on.
+        This shows what would be left after serving a queued checkout, for example. ``usage`` maps
+        ``(version, is_borrowed)`` to a seat count. ``reservation_ids`` are the client's seat
+        reservations, if it has any.
         """
         for requirement, seats in usage.items():
             self._total_free -= sign * seats
             self._held_by_version[requirement] += sign * seats
-            if reserve_lines:
-                self._pending_reserved[reserve_lines] += sign * seats
+            if reservation_ids:
+                self._simulated_reservation_usage[reservation_ids] += sign * seats
 
-    def _matching_reserve_lines(self, holder: Holder) -> ReserveLines:
-        if not self._counts:
+    def _matching_reservations(self, holder: Holder) -> ReserveLines:
+        if not self._reservation_counts:
             return ()
-        return self._counts.rules.get_quotas(self._feature, holder).reserve_lines
+        return self._reservation_counts.rules.get_quotas(self._feature, holder).reserve_lines

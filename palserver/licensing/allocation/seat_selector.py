@@ -254,18 +254,19 @@ class SeatSelector:
         return (sorted(indexes), relocations) if len(indexes) == count else None
 
     def _count_overlap_capacity(self) -> dict[str, int]:
-        """Return how many more seats each group of overlapping purchase orders allows.
+        """Return how many seats this checkout may still take under each shared seat limit.
 
-        Such orders do not add up; the largest sets the limit. For example, orders of 10 and 2 seats
-        allow 10 at a time, so with 9 in use the remaining capacity is 1.
+        Licenses with the same ``overlap_group`` do not add up; the largest sets the limit. For
+        example, licenses for 10 and 2 seats allow 10 users, so with 9 in use the result is 1. Seats
+        that the client already holds and can reuse do not count as in use.
         """
         capacity: dict[str, int] = {}
         for span in self.licensed:
             if group := span.line.overlap_group:
                 free = self.table.count_free(self.feature, span.seats)
-                held_by_others = len(span.seats) - free - len(self.reusable_seats_in([span]))
+                in_use = len(span.seats) - free - len(self.reusable_seats_in([span]))
                 capacity.setdefault(group, largest_order_size(self.licensed, group))
-                capacity[group] -= held_by_others
+                capacity[group] -= in_use
         return capacity
 
     def _limit_to_capacity(self, capacity: dict[str, int], free: Iterable[int]) -> Iterator[int]:
@@ -296,11 +297,13 @@ class SeatSelector:
             yield vacated_seat.index, moves
         if not search.remaining_capacity:
             return  # The pool has no shared seat limits.
-        # Then try seats that are free, but blocked by a limit that several purchase orders share.
-        # Moving one of their holders to an unrelated license line unblocks one seat.
+        # Then try seats that are free but over a shared limit, such as 10 users across 12 seats.
+        # Moving one of those users elsewhere unblocks one seat.
         for span in self.eligible:
             for index in self._iter_unassigned_seats(span, search):
-                unblocking_moves = self._claim_shared_capacity(span, set(self.eligible), search)
+                unblocking_moves = self._make_room_under_shared_limit(
+                    span, set(self.eligible), search
+                )
                 if unblocking_moves is None:
                     break
                 search.assigned.add(index)
@@ -315,16 +318,14 @@ class SeatSelector:
         )
         return (index for index in free if index not in search.assigned)
 
-    def _claim_shared_capacity(
+    def _make_room_under_shared_limit(
         self, span: SeatSpan, visited: set[SeatSpan], search: _RelocationSearchState
     ) -> list[SeatRelocation] | None:
-        """Reserve room for one seat of ``span`` under a seat limit shared with other ranges.
+        """Plan the moves needed to add one user to the seat range ``span``; None if impossible.
 
-        Overlapping purchase orders share a limit: orders for two 1.0 seats and one 2.0 seat allow
-        only two users at a time. If the limit is reached, make room by moving a holder to a seat
-        range that is outside the limit and not yet ``visited``.
-
-        Return the required moves, usually an empty list, or None if too few holders can move.
+        Ranges with the same ``overlap_group`` share a limit, such as 10 users across 12 seats.
+        Below the limit, no moves are needed. Otherwise, users must move to ranges outside the group
+        that the search has not ``visited`` yet.
         """
         group = span.line.overlap_group
         if not group:
@@ -372,17 +373,18 @@ class SeatSelector:
         visited: set[SeatSpan],
         search: _RelocationSearchState,
     ) -> Iterator[list[SeatRelocation]]:
-        """Vacate seats in ``sources`` by moving their holders to free seats in ``target``.
+        """Make room for a checkout by moving users from ``sources`` to free seats in ``target``.
 
-        Yield one list of moves per vacated seat, and record it in ``search`` so that no seat is
-        used twice.
+        For example, moving a user of version 1.0 to a 1.0 seat frees the 2.0 seat she was on. Yield
+        one list of moves per freed seat. ``search`` tracks the seats already chosen, and
+        ``visited`` the seat ranges already tried, so that the recursive search cannot loop.
         """
         movable_seats = self._iter_relocatable_seats(sources, target.line, search.vacated)
         free_indexes = self._iter_unassigned_seats(target, search)
         for index, seat in zip(free_indexes, movable_seats, strict=False):
             search.vacated.add(seat.index)
             # If the target shares a seat limit with other ranges, more holders may have to move.
-            extra_moves = self._claim_shared_capacity(target, visited, search)
+            extra_moves = self._make_room_under_shared_limit(target, visited, search)
             if extra_moves is None:
                 search.vacated.remove(seat.index)  # Backtrack.
                 return
@@ -498,16 +500,17 @@ class SeatSelector:
     def _can_rename_group(
         self, owner: SeatGrant, target: PoolLicenseLine, vacated: Collection[int]
     ) -> bool:
-        """Whether a seat-sharing group can safely take the name it would have on line ``target``.
+        """Whether checkouts that share seats can be renamed for a move to the license ``target``.
 
-        Checkouts find the group to join by a name derived from its license line, so a move can
-        rename it. The new name must be unique, and must only admit checkouts that its seats cover.
+        New checkouts find seats to share by group name, a hash of values such as ("DRAW", "2.0",
+        "ann"), so a different license can mean a different name. ``owner`` holds the group's seats.
+        The users of the ``vacated`` seats are also moving, and may need the same name.
         """
         owner_seat = self.groups.owner(owner.group)
         if not owner_seat or owner_seat.grant != owner:
             return False
         if owner.count > 1:
-            # The new name admits checkouts up to the target's version, so every seat must cover it.
+            # Only one seat moves, but a name that says 2.0 promises that all of them can run 2.0.
             indexes = sorted(seat.index for seat in self.table.seats_held_by(owner.id))
             for line in lines_for_seats(self.licensed, indexes):
                 if line.shared_by != target.shared_by or not covers_version(line, target.version):
@@ -520,13 +523,15 @@ class SeatSelector:
     def _is_group_name_available(
         self, new_name: str, owner: SeatGrant, target: PoolLicenseLine, vacated: Collection[int]
     ) -> bool:
-        """Whether ``owner`` can use a sharing group name without colliding with another group.
+        """Whether ``new_name`` is unused, and no other client in this allocation will need it.
 
-        Besides existing groups, check the names that may be about to be taken on license line
-        ``target``: by the new checkout, or by other holders moving from the ``vacated`` seats.
+        Checkouts that share seats are grouped under a unique name, derived from their license and
+        client. If ``owner`` and another checkout by the same user both ended up on the license
+        ``target``, their separate groups could get the same name.
         """
         if self.groups.owner(new_name) is not None:
             return False
+        # Check the requesting client, and every other client that is being moved.
         holders = [] if self.holder is None else [self.holder]
         for index in vacated:
             seat = self.table.get_seat(self.feature, index)

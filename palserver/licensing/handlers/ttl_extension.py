@@ -26,10 +26,10 @@ def build_ttl_extensions(
     default_ttl_s: float,
     extended_ttl_s: float,
 ) -> dict[str, tuple[SeatRecord, ...]]:
-    """Build the records, by checkout ID, that raise these leases' TTL to ``extended_ttl_s``.
+    """Build the records, by checkout ID, that raise these checkouts' TTL to ``extended_ttl_s``.
 
-    This gives a large number of clients time to reconnect after a failover. A TTL never exceeds
-    what the client requested, and the batch is capped so that it fits in one write.
+    This gives many clients time to reconnect after a failover. A TTL never exceeds what the client
+    requested. The batch must fit in one write, so it stops at the size of the largest checkout.
     """
     records: dict[str, tuple[SeatRecord, ...]] = {}
     seats = 0
@@ -41,7 +41,7 @@ def build_ttl_extensions(
             continue
         ttl_s = min(extended_ttl_s, grant.requested_ttl_s)
         if ttl_s > grant.ttl_s:
-            # Hand the same seats over to a copy of the grant that has the new TTL.
+            # Given a replacement grant, plan_release rewrites the seats instead of freeing them.
             records[grant.id] = table.plan_release(grant.id, version, replace(grant, ttl_s=ttl_s))
             seats += grant.count
         if len(records) >= MAX_EXTENSIONS_PER_REQUEST or seats >= MAX_SEATS_PER_CHECKOUT:

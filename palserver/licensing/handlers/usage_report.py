@@ -103,9 +103,12 @@ class UsageReportBuilder:
     ) -> Iterator[tuple[int, str, Section, Mapping[str, object] | None]]:
         """Yield the usage report as ``(cursor, feature, section, entry)``, starting at ``after``.
 
-        Each feature has its own block of pagination cursors, one per seat. It yields a header (with
-        an empty section), then its held seats, then its queue. A multi-seat checkout is listed only
-        once, so ``entry`` is None for its other seats.
+        Each feature yields a header, its held seats, then its queue. A multi-seat checkout is
+        listed only once, so ``entry`` is None for its other seats.
+
+        The cursor lets the next page resume without a scan. If each feature had a block of 100
+        positions, seat 7 of the second would be at 107. Queue entries have no seat number, so they
+        would all be at 200.
         """
         block_start = 0
         for feature in self._list_features():
@@ -117,7 +120,7 @@ class UsageReportBuilder:
                 for seat in self.table.held_seats(feature, start_index):
                     cursor = block_start + seat.index
                     if cached := self.entry_cache.get(id(seat)):
-                        _, entry = cached
+                        _seat, entry = cached  # The cache keeps the seat so its id() is not reused.
                         yield cursor, feature, "holders", entry
                     else:
                         yield cursor, feature, *self._describe_seat(seat, now)

@@ -28,8 +28,9 @@ class ReservationCounter:
     >>> reservations.unused_by_line()
     {1: 0, 2: 0}
 
-    Most holders match a single rule, and are counted incrementally. Those who match several are
-    reassigned on every query.
+    Most holders match a single rule. Their usage is *fixed*, and is counted incrementally. The
+    usage of those who match several is *flexible*, and is reassigned on every query. A rule's
+    *base* unused count is its size minus its fixed usage.
 
     Attributes:
         total: The number of reserved seats, used or not.
@@ -37,28 +38,28 @@ class ReservationCounter:
 
     def __init__(self, sizes: Mapping[int, int]) -> None:
         self._sizes = sizes
-        self.total = self._total_after_single_matches = sum(sizes.values())
-        self._single_match_seats = Counter[int]()
-        self._multi_match_seats = Counter[ReserveLines]()
+        self.total = self._total_base_unused = sum(sizes.values())
+        self._fixed_usage = Counter[int]()
+        self._flexible_usage = Counter[ReserveLines]()
         self._usage_upper_bound = Counter[int]()
 
     def add(self, rules: ReserveLines, seats: int) -> None:
-        """Record that a holder took ``seats`` seats, or released them if the number is negative.
+        """Record that a client took ``seats`` seats, or released them if the number is negative.
 
-        ``rules`` has the line numbers of the seat reservations that match the holder. A single
-        match is charged now. With several, the best one to charge depends on the other holders, so
-        it is chosen at query time.
+        ``rules`` identifies, by line number, the seat reservations that the client may use. With
+        just one, its usage is fixed, and is deducted from the unused seats now. With several, it is
+        flexible: the best one to use depends on other clients, so it is chosen at query time.
         """
         for line in rules:
-            self._usage_upper_bound[line] += seats  # As if every match were charged.
+            self._usage_upper_bound[line] += seats
         if len(rules) == 1:
-            self._total_after_single_matches -= self._left_after_single_matches(rules[0])
-            self._single_match_seats[rules[0]] += seats
-            self._total_after_single_matches += self._left_after_single_matches(rules[0])
+            self._total_base_unused -= self._base_unused(rules[0])
+            self._fixed_usage[rules[0]] += seats
+            self._total_base_unused += self._base_unused(rules[0])
         elif rules:
-            self._multi_match_seats[rules] += seats
-            if not self._multi_match_seats[rules]:
-                del self._multi_match_seats[rules]
+            self._flexible_usage[rules] += seats
+            if not self._flexible_usage[rules]:
+                del self._flexible_usage[rules]
 
     def is_guaranteed(self, rules: ReserveLines, count: int) -> bool:
         """Whether one of these RESERVE rules is certain to have ``count`` unused seats.
@@ -69,14 +70,14 @@ class ReservationCounter:
 
     def unused_by_line(self) -> dict[int, int]:
         """Return the unused seats of each RESERVE rule, by line number."""
-        unused = {line: self._left_after_single_matches(line) for line in self._sizes}
-        return unused | self._unused_after_assignment(Counter())
+        unused = {line: self._base_unused(line) for line in self._sizes}
+        return unused | self._compute_unused_by_rule(Counter())
 
     def first_unused_line(self) -> int:
         """Return the line number of the first RESERVE rule with an unused seat, or 0."""
-        unused = self._unused_after_assignment(Counter())
+        unused = self._compute_unused_by_rule(Counter())
         for line in self._sizes:
-            if unused.get(line, self._left_after_single_matches(line)):
+            if unused.get(line, self._base_unused(line)):
                 return line
         return 0
 
@@ -94,46 +95,47 @@ class ReservationCounter:
             tentative_seats: Seats to treat as held, such as those set aside for queued checkouts,
                 keyed by their holder's matching rules.
         """
-        unused = self._unused_after_assignment(tentative_seats)
+        unused = self._compute_unused_by_rule(tentative_seats)
         total_unused = self._total_unused(unused)
-        usable = sum(unused.get(line, self._left_after_single_matches(line)) for line in rules)
-        if rules and usable < count and (self._multi_match_seats or tentative_seats):
+        usable = sum(unused.get(line, self._base_unused(line)) for line in rules)
+        if rules and usable < count and (self._flexible_usage or tentative_seats):
             # Other holders may be able to switch to reservations that this client cannot use.
             with_checkout = tentative_seats.copy()
             with_checkout[rules] += count
-            unused_after = self._total_unused(self._unused_after_assignment(with_checkout))
+            unused_after = self._total_unused(self._compute_unused_by_rule(with_checkout))
             usable = max(usable, total_unused - unused_after)
         usable = min(usable, count)
         return usable, total_unused - usable
 
-    def _left_after_single_matches(self, line: int, extra_held: int = 0) -> int:
+    def _base_unused(self, line: int, extra_held: int = 0) -> int:
         """Return a rule's unused seats, ignoring holders who also match other rules."""
-        return max(0, self._sizes[line] - self._single_match_seats[line] - extra_held)
+        return max(0, self._sizes[line] - self._fixed_usage[line] - extra_held)
 
     def _total_unused(self, overrides: Mapping[int, int]) -> int:
         """Sum the unused seats of all rules, with ``overrides`` replacing the counts of some."""
-        return self._total_after_single_matches + sum(
-            seats - self._left_after_single_matches(line) for line, seats in overrides.items()
+        return self._total_base_unused + sum(
+            seats - self._base_unused(line) for line, seats in overrides.items()
         )
 
-    def _unused_after_assignment(self, tentative_seats: Counter[ReserveLines]) -> dict[int, int]:
-        """Charge held seats to reservations, and return the affected ones' unused seats by line.
+    def _compute_unused_by_rule(self, tentative_seats: Counter[ReserveLines]) -> dict[int, int]:
+        """Distribute held seats over reservation rules; return what each affected rule has left.
 
-        A holder can match several reservations, such as one for her team and one for her host, but
-        each seat uses up only one. Assign greedily, starting with the holders who have the fewest
-        choices. ``tentative_seats`` adds hypothetical holders, keyed by the rules they match.
+        A user can match several rules, such as one for her team and one for her host, but each seat
+        counts against only one. Assign greedily, starting with the users who have the fewest
+        choices. ``tentative_seats`` adds hypothetical usage: ``{(4, 7): 2}`` means two seats for
+        users who match the rules on lines 4 and 7 of the options file.
         """
-        demand = self._multi_match_seats.copy()
+        demand = self._flexible_usage.copy()
         demand.update(tentative_seats)
         unused: dict[int, int] = {}
         for rules in sorted(demand, key=lambda rules: (len(rules), rules)):
-            if len(rules) == 1:
+            if len(rules) == 1:  # Only tentative seats; real ones are already in the base count.
                 (line,) = rules
-                unused[line] = self._left_after_single_matches(line, extra_held=demand[rules])
+                unused[line] = self._base_unused(line, extra_held=demand[rules])
                 continue
             unassigned = demand[rules]
             for line in rules:
-                available = unused.get(line, self._left_after_single_matches(line))
+                available = unused.get(line, self._base_unused(line))
                 used = min(unassigned, available)
                 unused[line] = available - used
                 unassigned -= used

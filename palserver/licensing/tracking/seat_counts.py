@@ -21,18 +21,16 @@ class HeldSeatCounts:
     """Counts the held seats for each MAX, RESERVE and LINGER rule in the options file."""
 
     def __init__(self, rules: OptionsFileRuleIndex, table: SeatTable) -> None:
-        """Start counting the table's held seats per MAX, RESERVE and LINGER rule.
+        """Start counting held seats, so that checkouts can enforce quotas without a table scan.
 
         Counting is batched to keep the server responsive. Call `count_next_batch` until
         `is_complete` is true.
         """
         self.rules = rules
         self._table = table
-        self._held_by_quota = Counter[
-            tuple[str, MaxSeatLimit]
-        ]()  # Held seats per feature and quota.
+        self._held_by_quota = Counter[tuple[str, MaxSeatLimit]]()  # By (feature, quota).
         self._reservations: dict[str, ReservationCounter] = {}
-        self._lingering = LingeringSeatIndex()
+        self._lingering = LingeringSeatIndex()  # Seats kept for their user after check-in.
         # If a seat changes before it is counted, `update` finds its old record here and knows not
         # to subtract it.
         self._uncounted = {
@@ -88,9 +86,9 @@ class HeldSeatCounts:
         return self._lingering.get(feature, holder) if self.rules.linger_s(feature) else ()
 
     def _adjust_counts(self, seat: SeatRecord, delta: int) -> None:
-        """Add (``delta=1``) or remove (``-1``) a held seat in the MAX, RESERVE and LINGER counts.
+        """Update quota and reservation usage when a seat is taken (``delta=1``) or freed (``-1``).
 
-        These running counts let a checkout enforce the rules without scanning the seat table.
+        These running counts let a checkout enforce the limits without scanning the seat table.
         """
         grant = seat.grant
         feature = seat.feature
@@ -105,4 +103,5 @@ class HeldSeatCounts:
                 if not self._held_by_quota[feature, limit]:
                     del self._held_by_quota[feature, limit]
         if is_lingering(grant):
+            # The seat is kept for its last user. The first call indexes it; the second removes it.
             self._lingering.toggle(feature, client, seat.index)

@@ -54,15 +54,13 @@ Each needs a new record, and all of a decision's records must fit in one write.
 
 
 def group_name(feature: str, line: PoolLicenseLine, holder: Mapping[str, object]) -> str:
-    """Return the name of a holder's seat-sharing group, or "" if the line forbids sharing.
+    """Return a hash that is equal for all checkouts that may share a seat.
 
-    The name is a hash that is equal for all checkouts that may share a seat, such as those of one
-    user. If the group has seats on several license lines, pass the one with the lowest version.
+    For example, if the license ``line`` shares seats by user, all of Ann's checkouts of a feature
+    get the same name on any host. Return "" if the license does not allow sharing.
     """
     if line.shared_by is None:
         return ""
-    # Older releases let any checkout up to the hashed version join the group, so naming it after a
-    # 2.0 line would let users run 2.0 on the group's 1.0 seats.
     key = ascii((feature, line.version, line.suite, _sharing_key(line.shared_by, holder)))
     return sha256(key.encode()).hexdigest()[:GROUP_DIGITS]
 
@@ -70,15 +68,15 @@ def group_name(feature: str, line: PoolLicenseLine, holder: Mapping[str, object]
 def group_name_after_relocation(
     feature: str, grant: SeatGrant, target: PoolLicenseLine, pool: Iterable[PoolLicenseLine]
 ) -> str:
-    """Return the name of a lease's seat-sharing group after it moves to license line ``target``.
+    """Return the name under which a seat is shared after it moves to the license ``target``.
 
-    A group's name is a hash that includes a license line's version, and checkouts up to that
-    version can join. It must therefore change if the seat moves to an older line (from 2.0 to 1.0,
-    say) or to one with another sharing rule. Return "" if the seat will not be shared.
+    Checkouts find a seat to share by a hash of values such as ("DRAW", "2.0", "ann"). That name is
+    still valid on a 3.0 license, which can run 2.0. It must change on a 1.0 license, or on one that
+    shares by host instead of by user. Return "" if the seat will not be shared.
     """
     if not grant.group:
         return ""
-    # Keep the name if it was derived from a line that the target can substitute for.
+    # A hash cannot be decoded, so try each of the feature's licenses to see which produced it.
     for line in pool:
         is_compatible = line.shared_by == target.shared_by and covers_version(target, line.version)
         if is_compatible and grant.group == group_name(feature, line, grant.holder):
@@ -134,7 +132,7 @@ class _GroupsByHolderIndex:
     def get(self, holder: Mapping[str, object]) -> tuple[str, ...]:
         return self._groups.get(self._key(holder), ())
 
-    def toggle(self, owner: SeatGrant) -> None:
+    def add_or_remove(self, owner: SeatGrant) -> None:
         """Add the group of this owner to the index, or remove the group if it is already there."""
         key = self._key(owner.holder_with_metadata)
         if groups := {*self._groups.pop(key, ())} ^ {owner.group}:
@@ -212,16 +210,17 @@ class SharingGroupIndex:
         ]
 
     def _get_holder_index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolderIndex:
-        """Return the index for looking up a feature's sharing groups by user, host or display.
+        """Return the cached index that finds the seats of a feature that a client could share.
 
-        It is built on first use, and rebuilt if the fields to compare (``shared_by``) change.
+        ``shared_by`` lists the client fields that must match, such as ``("user", "host")``. The
+        index is built on first use, and rebuilt if a new license changes those fields.
         """
         index = self._by_holder.get(feature)
         if index is None or index.shared_by != shared_by:
             index = self._by_holder[feature] = _GroupsByHolderIndex(shared_by)
             for owner in self._owners.values():
                 if owner.feature == feature:
-                    index.toggle(require_grant(owner))
+                    index.add_or_remove(require_grant(owner))
         return index
 
     def pool_usage_by_version(self, feature: str) -> Counter[SeatRequirement]:
@@ -263,11 +262,11 @@ class SharingGroupIndex:
     def plan_ownership_transfer(
         self, owner: SeatRecord, leaving: Collection[str], version: RecordVersion
     ) -> tuple[SeatRecord, ...]:
-        """Build the records that transfer a departing owner's seats to its largest group member.
+        """Build the records that pass shared seats to another checkout when their owner exits.
 
-        This keeps shared seats held while they are in use. Members whose IDs are in ``leaving`` are
-        skipped. The result has one record per transferred seat, then one that deletes the
-        successor's member record. It is empty if there is no successor.
+        For example, two applications share a seat that is recorded under the first. When that one
+        exits, the second inherits the seat, and its own placeholder record is deleted. Checkouts in
+        ``leaving`` cannot inherit. Return no records if nobody remains.
         """
         grant = require_grant(owner)
         successor = self._choose_successor(grant, leaving)
@@ -278,7 +277,8 @@ class SharingGroupIndex:
             replace(seat, version=version, seq=successor.seq, grant=successor.grant)
             for seat in seats
         ]
-        # Preserve the highest sequence number, or the next master could reissue a fencing token.
+        # A new master continues from the highest stored `seq` (the fencing token). The owner's is
+        # overwritten above, so keep it in the deletion record, or it could be issued twice.
         highest_seq = max(successor.seq, owner.seq)
         return (*transfers, replace(successor, version=version, seq=highest_seq, grant=None))
 
@@ -352,7 +352,7 @@ class SharingGroupIndex:
             self._members.setdefault(group, {}).setdefault(key, {})[grant.id] = None
         elif not is_lingering(grant):
             if group not in self._owners and seat.feature in self._by_holder:
-                self._by_holder[seat.feature].toggle(grant)
+                self._by_holder[seat.feature].add_or_remove(grant)
             self._owners[group] = seat
 
     def _remove(self, group: str, seat: SeatRecord, grant: SeatGrant) -> None:
@@ -368,4 +368,4 @@ class SharingGroupIndex:
         elif self._is_owner(grant):
             del self._owners[group]
             if seat.feature in self._by_holder:
-                self._by_holder[seat.feature].toggle(grant)
+                self._by_holder[seat.feature].add_or_remove(grant)
