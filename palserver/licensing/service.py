@@ -109,10 +109,7 @@ class LicenseRequestDispatcher:
         The work is batched to avoid blocking requests. `next_expiry` says when to call again.
         """
         state = self.state
-        # Continue any incremental indexing left over from a failover or configuration reload.
-        state.schedule_inherited_leases()
-        if state.counts is not None:
-            state.counts.count_next_batch()
+        self._index_next_batch()
         expired_ids: list[str] = []
         queue_events: list[UsageEvent] = []
         seats = 0
@@ -124,15 +121,23 @@ class LicenseRequestDispatcher:
                 continue
             if checkout_id.startswith(QUEUED_PREFIX):
                 request = state.queue.remove(checkout_id.removeprefix(QUEUED_PREFIX))
-                if request:  # The client stopped polling.
+                if request:  # The client went silent while waiting for a seat.
                     queue_events.append(request_event("DEQUEUED", request, reason="SILENT"))
             expired_ids.append(checkout_id)
             seats += require_grant(seat).count if seat else 0
-            if seats >= MAX_EXPIRY_CHECKS or len(expired_ids) >= EXPIRY_BATCH_SIZE:
+            is_batch_full = seats >= MAX_EXPIRY_CHECKS or len(expired_ids) >= EXPIRY_BATCH_SIZE
+            if is_batch_full:
                 break
         records, events = state.release(expired_ids, now, reason="EXPIRED")
         state.update_indexes(records)
         return tuple(records), (*events, *queue_events)
+
+    def _index_next_batch(self) -> None:
+        """Continue any incremental indexing left over from a failover or configuration reload."""
+        state = self.state
+        state.schedule_inherited_leases()
+        if state.counts is not None:
+            state.counts.count_next_batch()
 
     # --- for the administrator --------------------------------------------------------------------
 

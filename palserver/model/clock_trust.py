@@ -42,6 +42,11 @@ class ClockOffsets(NamedTuple):
     wall_s: float
     trusted_s: float
 
+    @classmethod
+    def without_jump(cls, offset_s: float) -> ClockOffsets:
+        """Return the offsets of a clock whose current time is trusted."""
+        return cls(offset_s, offset_s)
+
 
 class SavedClockState(NamedTuple):
     """The contents of ``clock.json``, as Unix times. The field names are JSON keys."""
@@ -66,7 +71,7 @@ class ClockJumpMonitor:
 
         The clock is assumed to be correct, unless the previous run's ``saved`` state shows a jump.
         """
-        self.local = ClockOffsets(wall_s - elapsed_s, wall_s - elapsed_s)
+        self.local = ClockOffsets.without_jump(wall_s - elapsed_s)
         self.peers: Mapping[str, ClockOffsets] = {}  # The other servers that are running.
         self.last_known_peers: Sequence[ClockOffsets] = ()  # Includes those that are down.
         self._accept_jump_at = 0.0
@@ -80,16 +85,17 @@ class ClockJumpMonitor:
         ``saved`` has that run's last clock reading and the time that it believed to be correct. The
         two differ only if the clock had just jumped.
         """
+        offset_s = wall_s - elapsed_s  # From monotonic time to wall time.
         jump_s = saved.wall_s - saved.trusted_s
-        downtime_s = wall_s - saved.wall_s
-        if jump_s and -CLOCK_JUMP_THRESHOLD_S < downtime_s < abs(jump_s) - CLOCK_JUMP_THRESHOLD_S:
-            # The previous run saw a jump that has not been corrected, so keep distrusting it.
-            self.local = self.local._replace(trusted_s=self.local.wall_s - jump_s)
-            self._accept_jump_at = saved.doubted_until_s - self.local.wall_s
+        if jump_s and _is_jump_uncorrected(jump_s, downtime_s=wall_s - saved.wall_s):
+            # Keep ignoring the jump until the deadline that the previous run set.
+            self.local = ClockOffsets(offset_s, offset_s - jump_s)
+            self._accept_jump_at = saved.doubted_until_s - offset_s
         elif not _is_plausible_downtime(wall_s - saved.trusted_s):
-            # The clock jumped while the server was stopped, so resume from the last trusted time.
-            offsets = ClockOffsets(self.local.wall_s, saved.trusted_s - elapsed_s)
-            self._record_jump(offsets, elapsed_s)
+            # The clock jumped while the server was stopped. Resume from the last trusted time,
+            # which is behind by the unknown length of the downtime.
+            trusted_offset_s = saved.trusted_s - elapsed_s
+            self._record_jump(ClockOffsets(offset_s, trusted_offset_s), elapsed_s)
             self._jumped_while_stopped = True
 
     @property
@@ -108,29 +114,31 @@ class ClockJumpMonitor:
         return min(*self.local, clocks[(len(clocks) - 1) // 2])
 
     def find_overruling_clock(self, offset_s: float) -> ClockOffsets | None:
-        """Return the peers' clock if they outvote the local clock, or None if they do not.
+        """Return the other servers' clock if they outvote the local clock, or else None.
 
-        This keeps one wrong clock from expiring or activating a license. The two peers win if they
-        agree with each other and both differ from ``offset_s``, the local wall clock's offset from
-        monotonic time.
+        This keeps one wrong clock from expiring or activating a license. Two peers win if they
+        agree with each other but not with the local ``offset_s``; the earlier of their readings is
+        then used. All values are offsets from monotonic time.
         """
         peers = self.last_known_peers
         if not peers or any(_clocks_agree(peer.wall_s, offset_s) for peer in peers):
             return None
         if len(peers) == 1:
-            # After a restart, only one peer may be known, so the local time before the jump is the
-            # second vote. That time omits the downtime, so the closer clock wins instead of
-            # requiring a match.
-            (only_peer,) = peers
-            pre_jump_s = self.local.trusted_s
-            is_closer = abs(only_peer.wall_s - pre_jump_s) < abs(offset_s - pre_jump_s)
-            return only_peer if is_closer else None
+            return peers[0] if self._peer_wins_tie(peers[0].wall_s, offset_s) else None
         first, second = peers
         if abs(first.wall_s - second.wall_s) > CLOCK_JUMP_THRESHOLD_S:
             return None
         return ClockOffsets(
             min(first.wall_s, second.wall_s), min(first.trusted_s, second.trusted_s)
         )
+
+    def _peer_wins_tie(self, peer_offset_s: float, local_offset_s: float) -> bool:
+        """Whether the only known peer's clock is closer than ours to the last trusted time.
+
+        An exact match is not required, because after a restart that time omits the downtime.
+        """
+        trusted_offset_s = self.local.trusted_s
+        return abs(peer_offset_s - trusted_offset_s) < abs(local_offset_s - trusted_offset_s)
 
     def update(self, wall_s: float, elapsed_s: float) -> None:
         """Detect a wall clock jump from a change in its offset to the monotonic ``elapsed_s``.
@@ -139,20 +147,25 @@ class ClockJumpMonitor:
         does not expire borrowed seats or delete history.
         """
         offset_s = wall_s - elapsed_s
-        step_s = offset_s - self.local.wall_s
+        previous_offset_s = self.local.wall_s
+        step_s = offset_s - previous_offset_s
         if abs(step_s) > CLOCK_JUMP_THRESHOLD_S:
-            self._record_jump(self.local._replace(wall_s=offset_s), elapsed_s)
-            downtime_s = offset_s - self.local.trusted_s
-            if self._jumped_while_stopped and _is_plausible_downtime(downtime_s):
-                # The clock was wrong at startup and has now been corrected.
-                self._accept_jump_at = elapsed_s
+            self._on_jump(offset_s, elapsed_s)
         elif not self.has_unconfirmed_jump:
             self.local = ClockOffsets(offset_s, offset_s)
         elif abs(step_s) > 1:  # Follow small adjustments, but ignore jitter.
             self.local = self.local._replace(wall_s=offset_s)
         if self._is_confirmed(offset_s) or elapsed_s >= self._accept_jump_at:
-            self.local = ClockOffsets(offset_s, offset_s)
+            self.local = ClockOffsets(offset_s, offset_s)  # Trust the new time from now on.
             self._jumped_while_stopped = False
+
+    def _on_jump(self, offset_s: float, elapsed_s: float) -> None:
+        """Record a jump, and accept it at once if it fixes a clock that was wrong at startup."""
+        self._record_jump(self.local._replace(wall_s=offset_s), elapsed_s)
+        # After such a startup, the trusted clock lags the true time by the length of the downtime.
+        downtime_s = offset_s - self.local.trusted_s
+        if self._jumped_while_stopped and _is_plausible_downtime(downtime_s):
+            self._accept_jump_at = elapsed_s
 
     def _is_confirmed(self, offset_s: float) -> bool:
         """Whether a clock offset matches the trusted time of this server or a peer."""
@@ -205,6 +218,14 @@ class ClockJumpMonitor:
 
 def _clocks_agree(first_s: float, second_s: float) -> bool:
     return abs(first_s - second_s) <= CLOCK_JUMP_THRESHOLD_S
+
+
+def _is_jump_uncorrected(jump_s: float, downtime_s: float) -> bool:
+    """Whether the apparent downtime rules out that a clock jump was undone between two runs.
+
+    Undoing it would make a short downtime look negative, or at least as long as the jump.
+    """
+    return -CLOCK_JUMP_THRESHOLD_S < downtime_s < abs(jump_s) - CLOCK_JUMP_THRESHOLD_S
 
 
 def _is_plausible_downtime(seconds: float) -> bool:

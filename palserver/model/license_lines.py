@@ -109,10 +109,11 @@ def _cap_overdraft(spans: list[SeatSpan], limit: int) -> None:
     overdraft_by_group = Counter[str]()
     for index, (line, seats) in enumerate(spans):
         if line.is_overdraft:
-            already_allowed = overdraft_by_group[line.overlap_group] if line.overlap_rank else 0
-            allowed_seats = seats[: already_allowed + remaining]
+            is_alternative = line.overlap_rank != 0  # Rank 0 is the group's main license.
+            already_counted = overdraft_by_group[line.overlap_group] if is_alternative else 0
+            allowed_seats = seats[: already_counted + remaining]
             spans[index] = SeatSpan(line, allowed_seats)
-            added = max(0, len(allowed_seats) - already_allowed)
+            added = max(0, len(allowed_seats) - already_counted)
             overdraft_by_group[line.overlap_group] += added
             remaining -= added
 
@@ -120,9 +121,9 @@ def _cap_overdraft(spans: list[SeatSpan], limit: int) -> None:
 def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = None) -> int:
     """Count how many seats in these ranges can be checked out at the same time.
 
-    Seats normally add up, but purchases in the same overlap group do not: orders for 5 and 3 seats
-    provide 5, not 8. If ``spans`` is a subset, pass all valid ranges as ``pool``, because the
-    largest order may be outside the subset.
+    Seats normally add up, but licenses with the same ``overlap_group`` are limited to the largest
+    of them: 5 and 3 seats provide 5, not 8. If ``spans`` is only some of a feature's ranges, pass
+    all of them as ``pool``, from which that limit is computed.
     """
     seats = 0
     overlapping = []
@@ -136,14 +137,21 @@ def count_seats(spans: Iterable[SeatSpan], pool: Sequence[SeatSpan] | None = Non
     pool = pool or overlapping
     for group in {span.line.overlap_group for span in overlapping}:
         in_group = [span for span in overlapping if span.line.overlap_group == group]
-        regular = sum(len(span.seats) for span in in_group if not span.line.is_overdraft)
-        overdraft = sum(len(span.seats) for span in in_group if span.line.is_overdraft)
-        max_regular = largest_order_size(
-            [span for span in pool if not span.line.is_overdraft], group
-        )
-        # Cap the regular seats first, then the total including overdraft seats.
-        seats += min(min(regular, max_regular) + overdraft, largest_order_size(pool, group))
+        seats += _count_overlapping_seats(in_group, pool, group)
     return seats
+
+
+def _count_overlapping_seats(spans: list[SeatSpan], pool: Sequence[SeatSpan], group: str) -> int:
+    """Count the usable seats in ``spans``, whose purchase orders overlap instead of adding up.
+
+    The group's largest order in ``pool`` sets the limit: orders for 5 and 3 seats provide 5. This
+    applies both to the purchased seats and to the total with overdraft (extra seats for peak use).
+    """
+    purchased = sum(len(span.seats) for span in spans if not span.line.is_overdraft)
+    overdraft = sum(len(span.seats) for span in spans if span.line.is_overdraft)
+    max_purchased = largest_order_size([span for span in pool if not span.line.is_overdraft], group)
+    total = min(purchased, max_purchased) + overdraft
+    return min(total, largest_order_size(pool, group))
 
 
 def largest_order_size(pool: Iterable[SeatSpan], group: str) -> int:

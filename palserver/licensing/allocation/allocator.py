@@ -261,7 +261,7 @@ class SeatAllocator:
         versions = [version for version, _ in self.groups.group_usage_by_version(grant)]
         if self.groups.count_members(old_grant.group):
             request = replace(request, version=max(request.version, *versions, key=version_key))
-        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, None)
+        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, counts=None)
         counter.count_as_free(grant)
         return counter.get_availability(request).free >= grant.count
 
@@ -406,28 +406,37 @@ class SeatAllocator:
     def _can_share_existing_seats(
         self, request: Checkout, owner: SeatRecord, eligible: list[SeatSpan]
     ) -> bool:
-        """Whether a checkout can simply share the seats of ``owner``, using no extra capacity.
+        """Whether the checkout recorded in ``owner`` has enough suitable seats to share.
 
-        Usage is counted by the software version that runs on each seat. Starting 2.0 on a seat that
-        only runs 1.0 would add a 2.0 user, which the license may not allow, so such seats do not
-        qualify. ``eligible`` has the seat ranges that the checkout may use.
+        If so, ``request`` needs no seats of its own. ``eligible`` has the seat ranges that it may
+        use, which excludes those licensed only for an older version, for example.
         """
         grant = require_grant(owner)
         licensed = self._licensed_spans(request.feature)
         ineligible_lines = [span.line for span in licensed if span not in eligible]
         if request.id.startswith(SUITE_PREFIX) and ineligible_lines:
-            # Seats of a suite (a product bundle) have no version, so check their indexes instead.
+            # A product bundle has no version to compare, so count its seats in the eligible ranges.
             held = self.table.seats_held_by(grant.id)
             return sum(_contains_seat(eligible, seat.index) for seat in held) >= request.count
-        older_lines = [
-            line for line in ineligible_lines if not covers_version(line, request.version)
-        ]
-        usable_seats = 0
-        for (version, _), seats in self.groups.group_usage_by_version(grant).items():
-            runs_older_version = any(covers_version(line, version) for line in older_lines)
-            if not runs_older_version:
-                usable_seats += seats
-        return usable_seats >= request.count
+        return (
+            self._count_shareable_seats(grant, request.version, ineligible_lines) >= request.count
+        )
+
+    def _count_shareable_seats(
+        self, grant: SeatGrant, version: str, licenses: list[PoolLicenseLine]
+    ) -> int:
+        """Count the seats of ``grant`` that can also run ``version`` without a newer license.
+
+        For example, if ``licenses`` includes one for 1.0, a seat that only runs 1.0 is counted
+        against it. Starting 2.0 there would use up a 2.0 license, so that seat is left out.
+        """
+        older_licenses = [line for line in licenses if not covers_version(line, version)]
+        shareable = 0
+        for (running_version, _), seats in self.groups.group_usage_by_version(grant).items():
+            needs_upgrade = any(covers_version(line, running_version) for line in older_licenses)
+            if not needs_upgrade:
+                shareable += seats
+        return shareable
 
     def _expand_group(
         self, request: Checkout, owner: SeatRecord, spans: list[SeatSpan]
@@ -586,13 +595,13 @@ class SeatAllocator:
         ``reusable_indexes`` are seats that the client already holds and may use again.
         ``group_owner`` is the checkout that it will share seats with, if any.
         """
+        is_borrow = bool(request.for_s)
         return SeatSelector(
             table=self.table,
             groups=self.groups,
             lines=self.config.lines,
             feature=request.feature,
-            # The holder is only needed to name a sharing group, which a borrow never starts.
-            holder=None if request.for_s else request.holder,
+            holder=None if is_borrow else request.holder,  # Borrowers do not offer to share seats.
             licensed=licensed,
             eligible=eligible,
             reusable_indexes=reusable_indexes,
@@ -666,7 +675,7 @@ class SeatAllocator:
                 if feature == pool:
                     if not self._is_blocked_by_rules(queued, suites):
                         yield queued
-                elif not self._is_blocked_by_rules(queued, [pool]):
+                elif not self._is_blocked_by_rules(queued, suites=[pool]):
                     yield replace(queued, feature=pool, version=_ANY_VERSION)
 
     def _queue_order(self, checkout_id: str) -> float:

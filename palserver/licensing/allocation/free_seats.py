@@ -107,17 +107,24 @@ class FreeSeatCounter:
     def get_availability(self, request: Checkout) -> SeatAvailability:
         """Count the free seats that suit a checkout, and how many of them it is allowed to take.
 
-        A client may take its own reserved seats and any unreserved ones. Other users' reservations
-        are assumed to need the highest version, since we cannot know what they will request.
+        For example, if 5 suitable seats are free but 2 are reserved for others, it may take 3.
         """
         free_for_version = self._count_free_for_version(request.version)
         free = self._count_free_within_borrow_limits(request)
         if free_for_version is not None:
             free = min(free, free_for_version)
-        if self._reservation_counts is None or free <= 0:  # No reservations, or nothing to divide.
-            return SeatAvailability(free, free)
+        if self._reservation_counts is None or free <= 0:
+            return SeatAvailability(free, free)  # No reservations, or no seats to apply them to.
+        return self._apply_reservations(request, self._reservation_counts, free, free_for_version)
 
-        reservations = self._reservation_counts.reservations(self._feature)
+    def _apply_reservations(
+        self, request: Checkout, counts: HeldSeatCounts, free: int, free_for_version: int | None
+    ) -> SeatAvailability:
+        """Work out how many ``free`` seats a client may take without using others' reservations.
+
+        ``free_for_version`` is the number of seats new enough for the request, or None if all are.
+        """
+        reservations = counts.reservations(self._feature)
         reservation_ids = self._matching_reservations(request.client)
         if len(self._versions) == 1 and not self._simulated_reservation_usage:
             # Fast path: skip matching holders to reservations if the request fits regardless.
@@ -128,14 +135,15 @@ class FreeSeatCounter:
         reserved_for_client, still_reserved = reservations.preview_checkout(
             reservation_ids, request.count, self._simulated_reservation_usage
         )
-        reserved_any_version = self._reservation_counts.rules.count_reserved_for_any_version(
-            self._feature
-        )
+        # Users whose reservation names no version may ask for the highest, so keep that free.
+        reserved_any_version = counts.rules.count_reserved_for_any_version(self._feature)
         reserved_highest_version = min(still_reserved, reserved_any_version)
-        usable = self._total_free - still_reserved
+        not_reserved_for_others = self._total_free - still_reserved
         if free_for_version is not None:
-            usable = min(usable, free_for_version - reserved_highest_version)
-        allowed = min(free, max(reserved_for_client, usable))
+            not_reserved_for_others = min(
+                not_reserved_for_others, free_for_version - reserved_highest_version
+            )
+        allowed = min(free, max(reserved_for_client, not_reserved_for_others))
         return SeatAvailability(free, allowed, reserved_highest_version)
 
     def _count_free_for_version(self, version: str) -> int | None:
@@ -144,13 +152,11 @@ class FreeSeatCounter:
         A seat runs its own version or any older one. With five 1.0 seats and two 2.0 seats, only
         two users can run anything newer than 1.0. If one already does, the result for 2.0 is 1.
         """
-        # A pool defined without a license file has one empty line, and covers every version.
         if not any(span.line.seats for span in self._licensed):
-            return None
+            return None  # The seats were configured without a license file, so have no version.
         requested = version_key(version)
-        # For each older licensed version, the users above it must fit on the seats above it.
         limits = (
-            self._spare_seats_above_version(older, older)
+            self._spare_seats_above_version(lease_floor=older, borrow_floor=older)
             for older in self._versions
             if older < requested
         )
@@ -220,7 +226,7 @@ class FreeSeatCounter:
             for (version, is_borrowed), seats in self._held_by_version.items()
             if is_above(version, for_borrowing=is_borrowed)
         )
-        return count_seats(spans, self._licensed) - held
+        return count_seats(spans, pool=self._licensed) - held
 
     def _simulate_usage(
         self, usage: Mapping[SeatRequirement, int], reservation_ids: ReserveLines, sign: int

@@ -50,6 +50,11 @@ class SeatRelocation(NamedTuple):
     new_index: int
 
 
+def _plan_seat_release(seat: SeatRecord) -> SeatRelocation:
+    """Return the entry that frees a vacated seat which nobody takes over."""
+    return SeatRelocation(replace(seat, grant=None), seat.index)
+
+
 def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) -> list[SeatSpan]:
     """Sort a pool's seat ranges into the order in which a checkout should use them.
 
@@ -91,6 +96,11 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
         if seats and line.is_overdraft and not line.overlap_rank and line.shared_by is not None
     }
 
+    def is_last_resort(line: PoolLicenseLine) -> bool:
+        """Whether the line is an overdraft, or ranks with the overdraft (criterion 1)."""
+        prevents_sharing = line.overlap_rank and overdraft_sharing_rules - {line.shared_by}
+        return line.is_overdraft or bool(prevents_sharing)
+
     def rank(span: SeatSpan) -> tuple[object, ...]:
         """Return a sort key that puts the seats least useful to other checkouts first."""
         line = span.line
@@ -99,16 +109,12 @@ def sort_by_preference(spans: list[SeatSpan], request: Checkout, wall_s: float) 
             borrow_shortfall_s(line, request, wall_s) if request.for_s else line.max_borrow_s
         )
         is_non_preferred = bool(line.overlap_rank)  # Another purchase order takes precedence.
-        # Overdraft seats exceed the purchased count, so they come last. So do non-preferred seats
-        # that a user's applications could not share, if they could share an overdraft seat.
-        prevents_sharing = is_non_preferred and bool(overdraft_sharing_rules - {line.shared_by})
-        is_last_resort = line.is_overdraft or prevents_sharing
         return (
-            is_last_resort,
+            is_last_resort(line),
             line.sort,  # Explicit priority from the license file.
-            borrow_cost if prefer_long_borrow else 0,
+            borrow_cost if prefer_long_borrow else 0,  # Otherwise only a tiebreaker, below.
             is_non_preferred,
-            line.is_overdraft,
+            line.is_overdraft,  # Purchased seats before extras.
             version_key(line.version),  # Oldest version first.
             borrow_cost,
             line.until_s,  # Earliest expiry first.
@@ -291,14 +297,24 @@ class SeatSelector:
         This is the fallback when no suitable seat is free. For example, moving a user of version
         1.0 from a 2.0 seat to a free 1.0 seat makes room for a checkout of 2.0.
         """
-        # First, take over held seats whose holders can move to another license line.
-        for moves in self._iter_relocation_chains(self.eligible, set(self.eligible), search):
+        # Take over held seats whose holders can move to another license line.
+        for moves in self._iter_relocation_chains(
+            self.eligible, visited=set(self.eligible), search=search
+        ):
             vacated_seat = moves[0].seat
             yield vacated_seat.index, moves
-        if not search.remaining_capacity:
-            return  # The pool has no shared seat limits.
-        # Then try seats that are free but over a shared limit, such as 10 users across 12 seats.
-        # Moving one of those users elsewhere unblocks one seat.
+        has_shared_limits = bool(search.remaining_capacity)
+        if has_shared_limits:
+            yield from self._unblock_free_seats(search)
+
+    def _unblock_free_seats(
+        self, search: _RelocationSearchState
+    ) -> Iterator[tuple[int, list[SeatRelocation]]]:
+        """Yield ``(seat index, required moves)`` for free seats that a shared limit blocks.
+
+        For example, two licenses have 12 seats but together allow only 10 users. With 10 in use,
+        moving one user to a third license makes one of the two free seats usable.
+        """
         for span in self.eligible:
             for index in self._iter_unassigned_seats(span, search):
                 unblocking_moves = self._make_room_under_shared_limit(
@@ -340,9 +356,7 @@ class SeatSelector:
         if len(move_chains) < seats_to_vacate:
             return None
         search.remaining_capacity[group] = 0
-        # Nobody takes over the vacated seats, so they must be released explicitly.
-        vacated = [moves[0].seat for moves in move_chains]
-        releases = [SeatRelocation(replace(seat, grant=None), seat.index) for seat in vacated]
+        releases = [_plan_seat_release(moves[0].seat) for moves in move_chains]
         return [*chain(*move_chains), *releases]
 
     def _iter_relocation_chains(

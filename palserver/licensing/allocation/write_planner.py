@@ -211,10 +211,10 @@ class SeatWritePlanner:
     def _build_checkout_records(
         self, allocation: SeatAllocation, grant: SeatGrant, expiry_cap: float
     ) -> list[SeatRecord]:
-        """Build the records that give a new checkout its seats, or add it to a sharing group.
+        """Build the records that store a new checkout, which may share seats with a group.
 
-        The largest checkout in a group owns the seats, and the others are stored as members. If the
-        group moves to another license line, ``expiry_cap`` is when that line expires.
+        Shared seats are stored under the group's largest checkout (the owner); the others get
+        member records. If the group switches seats, it must not outlast their ``expiry_cap``.
         """
         feature = allocation.request.feature
         owner = allocation.group_owner
@@ -223,7 +223,8 @@ class SeatWritePlanner:
         if owner is None:
             return [*self.table.plan_grant(grant, feature, version, seats)]
         owner_grant = require_grant(owner)
-        group_changed = allocation.released_indexes or allocation.group != owner_grant.group
+        switches_seats = bool(allocation.released_indexes)
+        group_changed = switches_seats or allocation.group != owner_grant.group
         if group_changed:
             expiry = min(owner_grant.license_expires_at, expiry_cap)
             owner_grant = _with_group_and_expiry(owner_grant, allocation.group, expiry)
@@ -234,7 +235,8 @@ class SeatWritePlanner:
                 self.groups.build_member_record(owner_grant, feature, version, owner.seq)
             )
         else:
-            records = [self.groups.build_member_record(grant, feature, version, self.table.seq + 1)]
+            next_seq = self.table.seq + 1
+            records = [self.groups.build_member_record(grant, feature, version, next_seq)]
             if group_changed:
                 records += [
                     replace(owner, index=index, version=version, grant=owner_grant)

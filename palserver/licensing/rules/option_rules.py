@@ -103,23 +103,29 @@ class OptionsFileRuleIndex:
     ) -> None:
         """Index the rules and set up caches, so that a checkout never scans the options file."""
         self._versions = {name: set(map(version_key, values)) for name, values in versions.items()}
-        self._packages = packages or {}
-        self._suites = suites or {}
+        self._packages = packages or {}  # Product bundles.
+        self._suites = suites or {}  # Bundles that also have a seat count of their own.
+        # Rules by (feature, keyword), and by (feature, keyword, whom the rule applies to).
         self._by_keyword: dict[tuple[str | None, str], list[OptionRule]] = {}
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
-        # MAX rules for ALL_USERS or ALL_GROUPS, by feature. They need each client's groups.
+        # Seat quotas that apply to every user or every group, by feature.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
         for rule in filter(self._applies_to_licensed_version, options.enforced_rules):
             self._index_rule(rule)
-        groups = [(group.kind, group.name) for group in options.groups if self._default_max_rules]
-        targets = [target for _, _, target in self._by_target]  # Such as ("USER", "ann").
-        self._matcher = make_matcher(options, [*targets, *groups])
+        self._matcher = make_matcher(options, self._list_rule_targets(options))
         # Whether any rule depends on current usage.
         self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
         self._cached_targets = lru_cache(maxsize=10_000)(self._find_targets)
         self._cached_quotas = lru_cache(maxsize=10_000)(self._find_quotas)
         self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
         self.count_reserved_for_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
+
+    def _list_rule_targets(self, options: OptionsFile) -> list[RuleTarget]:
+        """List everyone that the rules apply to, such as ``("USER", "ann")``."""
+        targets = [target for _, _, target in self._by_target]
+        if self._default_max_rules:  # Default quotas depend on each client's groups.
+            targets += [(group.kind, group.name) for group in options.groups]
+        return targets
 
     def _index_rule(self, rule: OptionRule) -> None:
         """Index a rule by feature and keyword, and by the user, host or group that it targets."""

@@ -187,27 +187,38 @@ class SharingGroupIndex:
         pool: Iterable[PoolLicenseLine],
         holder: Mapping[str, object],
     ) -> list[SeatRecord]:
-        """Find the groups whose seats ``holder`` may share, and return their owners' records.
+        """Find the existing checkouts whose seats the client ``holder`` may share.
 
-        The license ``line`` sets the sharing rule: with ``DUP_GROUP=U``, for example, these are the
-        same user's groups. ``pool`` has all of the feature's lines. Groups whose seats are borrowed
-        or belong to a different suite cannot be joined.
+        For example, if the license ``line`` shares seats by user, Ann's second application can use
+        the seat of her first. Seats borrowed for offline use, or bought in a different product
+        bundle (suite), do not qualify. ``pool`` has all of the feature's licenses.
         """
-        suite_lines = [other for other in pool if other.suite == line.suite]
-        same_rule_lines = [other for other in suite_lines if other.shared_by == line.shared_by]
-        names: Iterable[str]
-        if line.shared_by is not None and len(same_rule_lines) == len(suite_lines):
-            names = self._get_holder_index(feature, line.shared_by).get(holder)
-        else:
-            # The lines have different rules, such as by user and by host. A lookup by holder could
-            # return a group formed under another rule, so compute the exact names instead.
-            names = dict.fromkeys(group_name(feature, other, holder) for other in same_rule_lines)
+        names = self._find_group_names(feature, line, pool, holder)
         return [
             owner
             for owner in filter(None, map(self.owner, names))
             if not require_grant(owner).borrowed_until
             and get_suite(self._table, require_grant(owner)) == line.suite
         ]
+
+    def _find_group_names(
+        self,
+        feature: str,
+        line: PoolLicenseLine,
+        pool: Iterable[PoolLicenseLine],
+        holder: Mapping[str, object],
+    ) -> Iterable[str]:
+        """Return the names under which the client ``holder`` may find seats to share.
+
+        The license ``line`` sets the rule, such as sharing by user. If the product's other licenses
+        in ``pool`` agree, look the user up in an index. If some share by host, the index could
+        return their seats too, so compute the name for each license that shares by user instead.
+        """
+        suite_lines = [other for other in pool if other.suite == line.suite]
+        same_rule_lines = [other for other in suite_lines if other.shared_by == line.shared_by]
+        if line.shared_by is not None and len(same_rule_lines) == len(suite_lines):
+            return self._get_holder_index(feature, line.shared_by).get(holder)
+        return dict.fromkeys(group_name(feature, other, holder) for other in same_rule_lines)
 
     def _get_holder_index(self, feature: str, shared_by: tuple[str, ...]) -> _GroupsByHolderIndex:
         """Return the cached index that finds the seats of a feature that a client could share.
