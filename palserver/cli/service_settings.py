@@ -42,7 +42,7 @@ def print_config_warnings(files: LoadedFiles) -> None:
 def redact_keys(args: Iterable[str], settings: Settings) -> dict[str, str]:
     """Map each argument to a version that is safe to print, and warn if one looks like a secret.
 
-    Call this before quoting the arguments: a key with an escaped ``$`` or ``%`` is not recognized.
+    Pass the raw arguments, because shell quoting can alter a secret so that it is not detected.
     """
     # Reading the keys registers them for redaction. The file may only exist on the target machine.
     with suppress(ConfigError):
@@ -58,7 +58,9 @@ def redact_keys(args: Iterable[str], settings: Settings) -> dict[str, str]:
 def _redact_argument(arg: str, *, is_file: bool) -> str:
     """Mask a secret key that was passed as a command-line argument by mistake.
 
-    Known keys are always masked. With ``guesses``, so is text that merely looks like a key.
+    ``is_file`` means that the argument should name a file. If that file does not exist, any
+    random-looking part is guessed to be a key. Other arguments, such as host names, may
+    legitimately have such parts.
     """
     if os.path.lexists(arg):  # A real file name, however random it looks.
         return hide_secrets(arg, guesses=False)
@@ -67,8 +69,6 @@ def _redact_argument(arg: str, *, is_file: bool) -> str:
         typed = arg.removeprefix(str(Path.cwd()).rstrip(os.sep) + os.sep)
         if hide_secrets(typed.replace(os.sep, "/")) == "***":  # The whole value is a key.
             return arg.removesuffix(typed) + "***"
-    # Only mask random-looking substrings in file names. A host name, etcd prefix or new directory
-    # may legitimately contain one, and the printed command must still work.
     return hide_secrets(arg, guesses=is_file)
 
 

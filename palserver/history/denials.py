@@ -172,7 +172,9 @@ class DenialAggregator:
             user = OTHER_USERS
             job = (denial.feature, denial.address)
         # Count a seat shortage once per client process, however often it retries.
-        no_seat = get_denial_reason(denial) in SHORTAGE_REASONS and self._record_unserved(job, now)
+        no_seat = get_denial_reason(denial) in SHORTAGE_REASONS and self._record_shortage_if_new(
+            job, now
+        )
         return CountedEvent("DENIED", denial.feature, user, no_seat, _event_host_key(denial, user))
 
     def _count_queued(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
@@ -187,12 +189,12 @@ class DenialAggregator:
     def _count_abandoned(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
         """Count a checkout that left the queue without a seat."""
         was_queued_by_rule = self._queued_by_rule.pop(event.checkout.id, None)
-        no_seat = not was_queued_by_rule and self._record_unserved(_job_key(event), now)
+        no_seat = not was_queued_by_rule and self._record_shortage_if_new(_job_key(event), now)
         if self._queued_anonymously.pop(event.checkout.id, None):
             user = OTHER_USERS
         return CountedEvent("DEQUEUED", event.feature, user, no_seat, _event_host_key(event, user))
 
-    def _record_unserved(self, job: Hashable, now: float) -> bool:
+    def _record_shortage_if_new(self, job: Hashable, now: float) -> bool:
         """Record that a job got no seat, and return True unless it was counted recently."""
         is_known = _cache_get(self._unserved_jobs, job, now)
         _cache_put(self._unserved_jobs, job, value=True, now=now)

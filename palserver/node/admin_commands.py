@@ -70,7 +70,7 @@ class AdminCommandHandler:
         self.file_monitor = ConfigFileMonitor(node, load)
         self.previous_servers = PreviousServerMonitor(node, server_history)
         self.change_warnings = ConfigChangeMonitor(node)
-        self._denial_risks = CheckoutDenialPredictor(node)
+        self._denial_predictor = CheckoutDenialPredictor(node)
         self._publish_warnings()
         self._reread_lock = asyncio.Lock()
         self._password_lock = asyncio.Lock()
@@ -125,8 +125,8 @@ class AdminCommandHandler:
     ) -> ChangeImpact:
         """Predict the impact of a configuration reload without applying it.
 
-        This covers current checkouts, server keys, and conflicts with the servers of an earlier
-        license. ``probe_again`` queries those servers instead of using their cached status.
+        This covers current checkouts, server keys, anything that would block a master election, and
+        conflicts with replaced servers. ``probe_again`` bypasses the cache of their statuses.
         """
         key_diff, previous_servers = await asyncio.gather(
             self._compare_server_keys(plan.after_reread),
@@ -170,7 +170,7 @@ class AdminCommandHandler:
                 impact = await self._assess_reread(
                     self.file_monitor.plan, self.file_monitor.disk_config
                 )
-                denied = await self._denial_risks.predict_denials(files)
+                denied = await self._denial_predictor.predict_denials(files)
                 if preview:
                     return await self._build_preview(files, impact, denied)
                 if impact.problems and not force:
@@ -190,7 +190,7 @@ class AdminCommandHandler:
             self.file_monitor.on_applied(files, force=force)
             node.settings = files.settings
             node.configure(files)
-            self._denial_risks.on_reread(files, denied, force=force)
+            self._denial_predictor.on_reread(files, denied, force=force)
             # These are reported with the node's alerts, unless this reread dismisses them.
             active_texts = {alert.text for alert in node.alerts_by_source.get("former", ())}
             warnings = [text for text in impact.warnings if text not in active_texts]
@@ -201,7 +201,7 @@ class AdminCommandHandler:
             self._publish_warnings()
         if force and not node.suspension_reason:
             impact = impact._replace(blocked_reason="")
-        risk_alerts = self._denial_risks.detailed_alerts(denied, {})
+        risk_alerts = self._denial_predictor.detailed_alerts(denied, {})
         alerts = [*risk_alerts, *node.alerts(), *await self._check_restart(self.file_monitor.plan)]
         return build_config_report(
             files, impact, alerts, self.file_monitor.plan.pending_restart, node.license_time_s()
@@ -214,7 +214,7 @@ class AdminCommandHandler:
         node = self._node
         monitor = self.file_monitor
         alerts = [
-            *self._denial_risks.detailed_alerts(denied, monitor.disk_config.signers),
+            *self._denial_predictor.detailed_alerts(denied, monitor.disk_config.signers),
             *await self._check_restart(monitor.plan),
             *address_family_alerts(files.single_ip_version_rules, node.addresses),
             *monitor.disk_alerts,
@@ -238,8 +238,8 @@ class AdminCommandHandler:
             alert for alert in self._node.store.view().alerts if alert.kind == "store"
         ]
         restart_alerts += await self._check_network(files)
-        risk_alerts = self._denial_risks.detailed_alerts(
-            await self._denial_risks.predict_denials(files), new_config.signers
+        risk_alerts = self._denial_predictor.detailed_alerts(
+            await self._denial_predictor.predict_denials(files), new_config.signers
         )
         alerts = [
             *risk_alerts,
@@ -289,13 +289,13 @@ class AdminCommandHandler:
     async def check_startup_config(self) -> None:
         """Run a reread's checks on the startup configuration, once the held seats are known."""
         self._publish_warnings()
-        await self._denial_risks.recheck_pending()
-        self._denial_risks.refresh(self.file_monitor.active_config.signers)
+        await self._denial_predictor.recheck_pending()
+        self._denial_predictor.refresh(self.file_monitor.active_config.signers)
 
     def _publish_warnings(self) -> None:
         if self.change_warnings.refresh(self.file_monitor.active_config):
-            self._denial_risks.schedule_full_recheck()
-        self._denial_risks.refresh(self.file_monitor.active_config.signers)
+            self._denial_predictor.schedule_full_recheck()
+        self._denial_predictor.refresh(self.file_monitor.active_config.signers)
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool

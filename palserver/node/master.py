@@ -268,7 +268,7 @@ class MasterRequestProcessor:
 
     def _create_service(self, config: NodeConfig) -> LicenseRequestDispatcher:
         """Create the license service, remembering the clock offset to detect later clock jumps."""
-        self._service_clock_offset_s = config.safe_epoch_s
+        self._service_clock_offset_s = config.safe_epoch_s  # Wall time minus monotonic time.
         return LicenseRequestDispatcher(
             config,
             self._table,

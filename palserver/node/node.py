@@ -472,7 +472,11 @@ class ServerNode:
         await self.history.flush()
 
     def poll_clock(self) -> None:
-        """Check for a wall clock jump, and pass the clock state on to the config and history."""
+        """Check for a wall clock jump, and pass the clock state on to the config and history.
+
+        ``monitor.local`` holds offsets from monotonic time, which are constant unless the clock
+        jumps. ``wall_s`` follows a jump at once, and ``trusted_s`` once it is accepted as correct.
+        """
         monitor = self.clock_monitor
         before = self.clock_monitor.local
         monitor.update(clock.wall_s(), clock.elapsed_s())

@@ -56,7 +56,7 @@ class LazySqliteStore:
             if seen_term:
                 with closing(SeatDatabase(self._state_dir)) as db, suppress(sqlite3.Error):
                     db.adopt_cluster(db.cluster, seen_term)
-            self._store = SqliteStore(self._state_dir)
+            self._store = SqliteStore(self._state_dir)  # Opening it starts the next term.
             self._store.on_change = self.on_change
         return await self._store.become_master(features)
 

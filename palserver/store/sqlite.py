@@ -45,8 +45,8 @@ class SqliteStore:
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """Load the seat table and start serving, read-only if the disk is currently unwritable."""
         if self._is_master and self._retry_timer is None:
-            # This server was master before. Its write counter restarts at 1, so it needs a new
-            # election term, or the stored records would be mistaken for writes still in flight.
+            # Records are versioned by (election term, counter). The counter restarts on reelection,
+            # so the term must increase for new writes to sort after the stored ones.
             self._begin_term()
         table = SeatTable(features, self._database.records(), now=clock.elapsed_s())
         self._is_master = True

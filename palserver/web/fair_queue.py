@@ -118,7 +118,7 @@ class FairQueue(Generic[Ticket]):
         self._overloaded_at = LONG_AGO  # When `throttle_all` was last called.
         # Rate limits only apply while clients compete. To detect that, keep the (address, time) of
         # the latest license checkout, and of the latest one from a different address.
-        self._last_checkout = self._previous_checkout = "", LONG_AGO
+        self._last_checkout = self._last_checkout_by_other_address = "", LONG_AGO
 
     def get_bucket(self, priority: Priority, address: str) -> TokenBucket[Ticket]:
         """Return an address's bucket. All renewals share a single, unlimited bucket."""
@@ -135,7 +135,7 @@ class FairQueue(Generic[Ticket]):
         if bucket.priority in _CHECKOUT_PRIORITIES and not _exceeds_fair_share(bucket, now):
             last_address, _ = self._last_checkout
             if bucket.address != last_address:
-                self._previous_checkout = self._last_checkout
+                self._last_checkout_by_other_address = self._last_checkout
             self._last_checkout = bucket.address, now
         is_slice_used_up = self._fast_path_spent_s >= SLICE_S
         if bucket.queue or is_slice_used_up or self._is_throttled(bucket, now):
@@ -248,11 +248,12 @@ class FairQueue(Generic[Ticket]):
         address, checkout_at = self._last_checkout
         if address != bucket.address:
             return now < checkout_at + CONTENTION_WINDOW_S
-        # The latest checkout was this client's own. That briefly limits its less urgent requests.
+        # This client made the latest checkout. Its other requests, such as reports, could delay its
+        # next one, so limit them briefly too.
         is_checkout = bucket.priority in _CHECKOUT_PRIORITIES
         if not is_checkout and now < checkout_at + SAME_ADDRESS_WINDOW_S:
             return True
-        _, other_address_checkout_at = self._previous_checkout
+        _, other_address_checkout_at = self._last_checkout_by_other_address
         return now < other_address_checkout_at + CONTENTION_WINDOW_S
 
 

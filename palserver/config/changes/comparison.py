@@ -151,13 +151,13 @@ class ConfigSummary:
             },
             access_keys=data["access_keys"],
             servers=data["servers"],
-            closed=data["closed"],
+            closed=data["closed"],  # Features denied to everyone.
             licenses=data["licenses"],
-            left_out=data["left_out"],
-            shared=data.get("shared", {}),
-            terms=data.get("terms"),
+            left_out=data["left_out"],  # Skipped license files.
+            shared=data.get("shared", {}),  # Seats counted twice in the pools.
+            terms=data.get("terms"),  # The fields of each license line.
             unserved=data.get("unserved", {}),
-            has_foreign_certificate=data.get("has_foreign_certificate", False),
+            has_foreign_certificate=data.get("has_foreign_certificate", False),  # Wrong host name.
             allows_plain=data.get("allows_plain", False),
         )
 

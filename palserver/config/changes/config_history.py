@@ -100,7 +100,7 @@ class ConfigHistory:
         texts = [
             f"{strip_directories(text, settings)} {DISMISS_ADVICE}"
             for snapshot in self._list_configs_to_compare(previous, current, wall_s)
-            for text in _warn_about_change(snapshot, current, wall_s)
+            for text in _list_harmful_effects(snapshot, current, wall_s)
         ]
         return [Alert(kind="files", text=text) for text in dict.fromkeys(texts)]
 
@@ -118,7 +118,7 @@ class ConfigHistory:
         """
         old_configs = self._list_configs_to_compare(previous, current, wall_s)
         with_warnings = [
-            snapshot for snapshot in old_configs if _warn_about_change(snapshot, current, wall_s)
+            snapshot for snapshot in old_configs if _list_harmful_effects(snapshot, current, wall_s)
         ]
         self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
         if self.last and _is_triad(self.last.config) and not _is_triad(current):
@@ -171,7 +171,7 @@ def _is_equivalent(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> b
     return not any(assess_change(one, other, ClientUsage(), PreviousServerGroups(), wall_s))
 
 
-def _warn_about_change(old: ConfigSnapshot, current: ConfigSummary, wall_s: float) -> list[str]:
+def _list_harmful_effects(old: ConfigSnapshot, current: ConfigSummary, wall_s: float) -> list[str]:
     """Describe how the change from ``old`` to ``current`` harms clients, without naming users.
 
     Problems such as lost seats are always reported. Reminders to reconfigure clients expire,

@@ -50,9 +50,8 @@ def _strip_private_notes(source_line: LogicalLine, line: FeatureLine | PackageLi
 def _sort_packages_for_old_clients(license_file: LicenseFile, today: date) -> list[PackageLine]:
     """Return the licensed PACKAGE lines (feature bundles), with the most complete ones first.
 
-    A package can be defined more than once, but clients up to 0.3.0 read only the first definition
-    and reject components that it omits. They may rely on the first one in the file, which is what
-    old servers sent.
+    If a package is defined as both "A" and "A B", old clients (up to 0.3.0) read only the first
+    definition, so "A B" must come first for B to work. Definitions are identified by line number.
     """
     enabled = [(feature, package) for feature, package, _ in iter_enabled_packages(license_file)]
     unexpired = {package.line for feature, package in enabled if not feature.is_expired(today)}

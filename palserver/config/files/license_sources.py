@@ -151,7 +151,11 @@ def read_unvalidated_license(paths: Sequence[Path]) -> LicenseFile:
 def _read_and_validate(
     paths: Sequence[Path], settings: Settings, wall_s: float, override_paths: Sequence[Path] = ()
 ) -> tuple[LicenseSources, ValidationResult]:
-    """Read and validate the license files and their options file, raising on any error."""
+    """Read and validate the license files and their options file, raising on any error.
+
+    ``override_paths``, if given, are read instead of the configured ``paths``. The latter still
+    determine the main license file, which takes precedence when several files are merged.
+    """
     licenses = read_licenses(override_paths or paths)
     options_path = settings.options or find_options_file(licenses)
     sources = LicenseSources(

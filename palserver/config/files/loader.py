@@ -200,8 +200,8 @@ class LoadedFiles:
     def has_same_license(self, other: LoadedFiles) -> bool:
         """Return whether switching to ``other`` would leave the license unchanged.
 
-        All three forms of the license must match: the one served, the one that cluster peers
-        compare (``legacy_license``), and the one sent to clients with signed responses.
+        All three forms must match: the active license, the legacy form kept for compatibility with
+        older servers, and the copy sent to clients with signed responses.
         """
         return self is other or (
             self.license.text == other.license.text

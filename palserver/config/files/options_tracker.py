@@ -25,10 +25,9 @@ class OptionsFileTracker:
             self._last_file_name = str(read_json(self._path)["options"])
 
     def record(self, files: LoadedFiles, *, force: bool = False) -> None:
-        """Persist the name of the active options file, to detect later that it has disappeared.
+        """Save the options file's name, so that the server can warn if the file later disappears.
 
-        If the file is missing or empty, the previous name is kept so that the warning continues.
-        ``force`` clears it, which dismisses the warning.
+        A missing or blank file may be an accident, so it clears the saved name only with ``force``.
         """
         options = files.options
         has_rules = options is not None and bool(options.rules or options.others)

@@ -44,13 +44,14 @@ class LicenseLock:
     def acquire(self, license_file: LicenseFile, server: ServerLine) -> None:
         """Lock the license's features against other local servers, replacing any current locks.
 
-        This works like a semaphore: a license that lists this machine N times has N slots, and each
-        server takes any free one. Slots are not tied to lines, which can be edited or reordered.
+        A license with N SERVER lines for this machine allows N server processes. Each locks any one
+        of N slots, like a semaphore, and also its own SERVER line, so that no two use the same one.
 
         Raises ConfigError, and keeps the current locks, if another server holds a required one.
         """
         identity = _machine_identity(server)
         local_lines = [line for line in license_file.servers if _machine_identity(line) == identity]
+        # The slots enforce the limit even if the SERVER lines are edited or reordered.
         slots = [_lock_names(license_file, server, slot) for slot in range(len(local_lines))]
         # When reloading, try the slot that is already held first.
         slots.sort(key=lambda slot_locks: slot_locks.keys().isdisjoint(self._held))

@@ -128,8 +128,7 @@ class ServerHistory:
             for peer in old_peers
             if peer.address not in addresses and peer.machine not in machines
         ]
-        # The state directory may have been copied from a server that is still running, possibly
-        # under the same address as this server or a new peer.
+        # If this server's identity changed, its data may be a copy from a machine that still runs.
         if old_local != local:
             dropped.append(old_local.address)
         return dropped
@@ -241,10 +240,11 @@ def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory
 
 
 def write_server_history(state_dir: Path, history: ServerHistory) -> None:
-    """Persist the current and previous servers, ignoring write errors. Blocks.
+    """Persist the current servers and the former ones they replaced. Blocks; ignores write errors.
 
-    The servers being waited for go into a separate file, for compatibility with release 0.6.0. That
-    file repeats the previous servers, so that a reader can detect when it is stale.
+    Two fields that release 0.6.0 lacks go into a second file: the former servers that must stop
+    before this one starts (``awaited``), and those whose warning the administrator ``dismissed``.
+    That file repeats ``former``, so that a reader can detect when it is stale.
     """
     servers = asdict(history)
     waits = {name: sorted(servers.pop(name)) for name in ("awaited", "dismissed")}

@@ -105,8 +105,9 @@ def classify_previous_servers(
 ) -> PreviousServerGroups:
     """Group the servers that this one replaces by the risk that both grant the same seats.
 
-    Those with an active master are ``blocking`` while this server waits to take over, and only
-    ``competing`` (a warning) afterward. Unrelated servers that reuse an address are ignored.
+    ``blocking`` servers are active and must stop first. ``competing`` ones are active after this
+    server took over. ``starting`` ones may soon be active. The rest are harmless (``idle``), back
+    in this cluster (``rejoined``), or ``dismissed`` by the administrator.
     """
     rejoined = [server for server in responses if _is_self_or_peer(local, server)]
     running = [
@@ -116,18 +117,18 @@ def classify_previous_servers(
     ]
     blocking, starting, idle, competing, dismissed = [], [], [], [], []
     for server in running:
-        is_on_wait_list = server.address in history.awaited
+        is_takeover_pending = server.address in history.awaited
         if server.address in history.dismissed:
             dismissed.append(server)
         elif _count_shared_servers(local, server) > 1:
             # This is the same cluster with one machine being replaced. etcd allows only one master.
             idle.append(server)
         elif _has_active_master(local, server, running):
-            if is_on_wait_list:
+            if is_takeover_pending:
                 blocking.append(server)
             else:
                 competing.append(server)
-        elif is_on_wait_list and _may_elect_master(local, server, running):
+        elif is_takeover_pending and _may_elect_master(local, server, running):
             starting.append(server)
         else:
             idle.append(server)
@@ -162,7 +163,7 @@ def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerSt
     if other.features is not None and set(other.features).isdisjoint(local.features or ()):
         return False
     if is_in_triad_with_local_server(history, other):
-        return True
+        return True  # Its three-server license also covers this server.
     # A server that split off with its own license may have kept the cluster ID.
     may_be_licensed_separately = other.address in history.only_as_triad
     is_same_cluster = bool(other.cluster) and other.cluster in {local.cluster, history.cluster}
@@ -172,13 +173,16 @@ def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerSt
 def _has_active_master(
     local: ServerStatus, other: ServerStatus, running: Sequence[ServerStatus]
 ) -> bool:
-    """Return whether ``other`` or its master is granting seats, which risks split-brain."""
+    """Return whether ``other`` is a master or follows a live one, which risks split-brain.
+
+    ``running`` holds the statuses of all reachable servers that the ``local`` server replaces.
+    """
     if other.is_master:
         return True
-    # A standby cannot tell whether its master has paused, so prefer the master's own status.
+    # A follower's view may be out of date, so prefer the master's own status.
     if masters := [server for server in running if server.node == other.master]:
         return masters[0].is_master
-    # Previous peers keep reporting this server as master until its stale etcd key expires.
+    # If it names this server or a current peer as master, it is only seeing a stale etcd key.
     return bool(other.master) and not matches_any_server(other.master, local.triad)
 
 
@@ -217,7 +221,7 @@ class StartupGate:
         self.previous_servers = PreviousServerGroups()
         self.blocked_by: Sequence[ServerStatus] = ()
         self.defers_to = sorted(history.awaited)
-        self._awaited_at_start = history.awaited
+        self._initial_wait_list = history.awaited
         self._started_at = started_at
         self._master_seen_at = LONG_AGO
         self._may_serve = False
@@ -234,10 +238,10 @@ class StartupGate:
         Serving while they are active would grant each seat twice. Returns the updated history.
         """
         running = classify_previous_servers(local, history, responses).running
-        old_peers = self._find_old_peers_during_boot(local, running, now)
+        old_peers = self._find_members_of_old_cluster(local, running, now)
         if any(peer.is_master for peer in old_peers):
             # The old cluster is still active, even if it was unreachable at first. Resume waiting.
-            history = history.with_servers_to_wait_for(self._awaited_at_start)
+            history = history.with_servers_to_wait_for(self._initial_wait_list)
         self.previous_servers = classify_previous_servers(local, history, responses)
         rejoined = [server.address for server in self.previous_servers.rejoined]
         history = history.without_servers(rejoined)
@@ -251,13 +255,13 @@ class StartupGate:
         self.defers_to = sorted(names | history.awaited)
         return history
 
-    def _find_old_peers_during_boot(
+    def _find_members_of_old_cluster(
         self, local: ServerStatus, running: Sequence[ServerStatus], now: float
     ) -> list[ServerStatus]:
         """Return the running members of the cluster that this standalone server has just left.
 
-        At boot, the network may come up late and hide them at first, so they can still block this
-        server during a grace period. After that, the list is empty.
+        If the network comes up late at boot, this server may wrongly conclude that the cluster has
+        stopped. So it keeps looking for a grace period after startup, and returns [] after that.
         """
         is_in_grace_period = now < self._started_at + NETWORK_STARTUP_GRACE_S
         if not (local.is_standalone and is_in_grace_period):
@@ -265,7 +269,7 @@ class StartupGate:
         return [
             server
             for server in running
-            if server.address in self._awaited_at_start
+            if server.address in self._initial_wait_list
             and len(server.triad) > 1
             and _count_shared_servers(local, server)
         ]

@@ -25,7 +25,7 @@ class ConfigChangeMonitor:
         self._node = node
         self._history = ConfigHistory(node.settings.state_dir)
         last = self._history.last
-        self._startup_baseline = last and last._replace(until_s=self._node.license_time_s())
+        self._config_before_startup = last and last._replace(until_s=self._node.license_time_s())
         self._recorded_config: ConfigSummary | None = None
         self._startup_server_names = ""
 
@@ -43,7 +43,7 @@ class ConfigChangeMonitor:
     def refresh(self, config: ConfigSummary) -> bool:
         """Record the active configuration, and publish alerts about harmful changes to it.
 
-        Returns True once after startup if the license or options differ from the previous run's.
+        Returns whether this call found license or rule edits made while the server was stopped.
         """
         self._startup_server_names = self._startup_server_names or config.servers
         rules_changed = False
@@ -53,14 +53,14 @@ class ConfigChangeMonitor:
                 rules_changed = self._assess_startup_changes(config)
         elif self._recorded_config is not config:
             self._record(config)
-        self._publish_alerts(self._with_bound_address(config))
+        self._publish_alerts(self._with_actual_listen_address(config))
         return rules_changed
 
     def _publish_alerts(self, config: ConfigSummary) -> None:
         """Publish warnings about harmful differences between ``config`` and earlier versions."""
         node = self._node
         alerts = self._history.alerts(
-            self._startup_baseline, config, node.settings, node.license_time_s()
+            self._config_before_startup, config, node.settings, node.license_time_s()
         )
         if node.suspension_reason:
             # Do not suggest a forced reload: it would also lift the split-brain protection.
@@ -76,33 +76,33 @@ class ConfigChangeMonitor:
         For example, clients may still use a server address that has been replaced. ``force``
         dismisses all such warnings instead. Call `refresh` afterward to publish the result.
         """
-        previous = self._with_bound_address(previous)
+        previous = self._with_actual_listen_address(previous)
         if force:
             self._history.unconfirmed = []
-            self._startup_baseline = None
+            self._config_before_startup = None
             self._record(config)
         elif self._recorded_config is not None:
             baseline = ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s())
             self._record(config, baseline)
-        elif self._startup_baseline is None:
+        elif self._config_before_startup is None:
             # The server is still starting, so leave the comparison to the startup check.
-            self._startup_baseline = ConfigSnapshot(
+            self._config_before_startup = ConfigSnapshot(
                 previous, ClientUsage(), self._node.license_time_s()
             )
 
     def on_shutdown(self) -> None:
         """Save the current checkouts for the next startup and for an offline ``check``."""
         if self._recorded_config is not None:
-            config = self._with_bound_address(self._recorded_config)
+            config = self._with_actual_listen_address(self._recorded_config)
             self._history.record(None, config, self._current_usage(), self._node.license_time_s())
 
     def _assess_startup_changes(self, config: ConfigSummary) -> bool:
         """Log and record configuration edits that were made while the server was stopped.
 
-        Such edits bypass the safety checks of a live reload, so warn about any that would have
-        failed them. Returns whether the access rules or license terms changed.
+        Returns True if the access rules or license conditions changed, in which case the caller
+        must check that the existing checkouts are still allowed.
         """
-        previous, self._startup_baseline = self._startup_baseline, None
+        previous, self._config_before_startup = self._config_before_startup, None
         if previous is None:
             self._record(config)
             return False
@@ -130,10 +130,13 @@ class ConfigChangeMonitor:
     def _record(self, config: ConfigSummary, previous: ConfigSnapshot | None = None) -> None:
         self._recorded_config = config
         self._history.record(
-            previous, self._with_bound_address(config), ClientUsage(), self._node.license_time_s()
+            previous,
+            self._with_actual_listen_address(config),
+            ClientUsage(),
+            self._node.license_time_s(),
         )
 
-    def _with_bound_address(self, config: ConfigSummary) -> ConfigSummary:
+    def _with_actual_listen_address(self, config: ConfigSummary) -> ConfigSummary:
         """Restore a standalone server's startup address, since changing it requires a restart."""
         is_triad = self._node.files.license.is_triad
         return config if is_triad else replace(config, servers=self._startup_server_names)

@@ -62,12 +62,12 @@ class ConfigFileMonitor:
         # The files are read again when their fingerprint changes or a retry is due.
         self._last_fingerprint: object = None
         self._retry_at = NEVER
-        self._etcd_settings = node.files.etcd_member
+        self._active_etcd_settings = node.files.etcd_member
         # The results of the latest read. At startup, the files on disk are the active ones.
         self._listen_error = ""
         self._unapplied_changes = ""
         self._unapplied_since = NEVER
-        self._alerts: list[Alert] = []
+        self._published_alerts: list[Alert] = []
         self.plan = RereadPlan(node.files, node.files, {}, {})
         self.disk_alerts: list[Alert] = []
         self.disk_config = ConfigSummary.from_files(node.files)
@@ -84,9 +84,9 @@ class ConfigFileMonitor:
     def on_applied(self, files: LoadedFiles, *, force: bool = False) -> None:
         """Make the most recently read files the baseline for detecting changes on disk."""
         self._summary_cache = (files, self.disk_config)
-        self._license_schedule = files.schedule
+        self._last_seen_schedule = files.schedule
         # Added etcd entries take effect without a restart, whereas changed ones do not.
-        self._etcd_settings = {**files.etcd_member, **self._etcd_settings}
+        self._active_etcd_settings = {**files.etcd_member, **self._active_etcd_settings}
         self._options_tracker.record(files, force=force)
         save_license_paths(self._node.settings.state_dir, files.license_paths)
         self._missing_options_alerts = list(self._options_tracker.alerts(files))
@@ -96,10 +96,10 @@ class ConfigFileMonitor:
         """Read the files if they have changed, and refresh the alerts."""
         is_due = clock.elapsed_s() >= self._retry_at
         has_changed = await self._fingerprint() != self._last_fingerprint
-        if has_changed or is_due or self._node.files.schedule is not self._license_schedule:
+        if has_changed or is_due or self._node.files.schedule is not self._last_seen_schedule:
             with suppress(PalError):
                 await self.read()
-        self._publish_alerts(self._alerts, self._unapplied_changes)
+        self._publish_alerts(self._published_alerts, self._unapplied_changes)
 
     async def _fingerprint(self) -> object:
         return await asyncio.to_thread(fingerprint_files, self._node.files, self.plan.after_restart)
@@ -107,12 +107,13 @@ class ConfigFileMonitor:
     async def read(self) -> LoadedFiles:
         """Load and validate the files on disk and update the alerts, without applying anything.
 
-        Raises PalError if the files are unusable.
+        Sets ``plan`` to what a live reload ("reread") and a restart would each apply, and returns
+        the files for the reload. Raises PalError if they are unusable.
         """
         node = self._node
         self._last_fingerprint = await self._fingerprint()
         self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
-        self._license_schedule = node.files.schedule
+        self._last_seen_schedule = node.files.schedule
         try:
             self.plan, self.disk_config = await asyncio.to_thread(self._load_plan, self._loader)
             files = self.plan.after_reread
@@ -191,11 +192,9 @@ class ConfigFileMonitor:
             raise ConfigError(message, advice="See the server's log.") from error
 
     def _check_listen_address(self, plan: RereadPlan) -> str:
-        """Return why the server could not listen on a changed host after a restart, or "". Blocks.
+        """Return a warning if the host to listen on after a restart is unusable, or "". Blocks.
 
-        A bad host in the license is only reported, for compatibility with earlier releases, but a
-        bad ``listen`` setting raises ConfigError. The port is not tested, because a concurrent
-        ``check`` command may be binding it.
+        The port is not tested, because a concurrent ``check`` command may be binding it.
         """
         settings = plan.after_restart.settings
         try:
@@ -246,7 +245,8 @@ class ConfigFileMonitor:
                 " it runs as a service, also rerun `palserver service --install`."
             )
         if any(
-            self._etcd_settings.get(k, v) != v for k, v in plan.after_reread.etcd_member.items()
+            self._active_etcd_settings.get(k, v) != v
+            for k, v in plan.after_reread.etcd_member.items()
         ):
             texts.append(
                 "The hosts or HEARTBEAT_INTERVAL in the SERVER lines have changed, and the local"
@@ -263,7 +263,7 @@ class ConfigFileMonitor:
         reminder only after a grace period, so that a normal edit and reload causes no warning.
         """
         now = clock.elapsed_s()
-        self._alerts = alerts
+        self._published_alerts = alerts
         self._unapplied_changes = unapplied
         self._unapplied_since = min(self._unapplied_since, now) if unapplied else NEVER
         if now >= self._unapplied_since + REREAD_GRACE_PERIOD_S:

@@ -63,8 +63,8 @@ class PreviousServerMonitor:
         """
         self._node = node
         self._startup_gate = StartupGate(history, clock.elapsed_s())
-        self._last_seen_at = clock.elapsed_s()
-        self._statuses: Sequence[ServerStatus] = ()
+        self._fast_probing_since = clock.elapsed_s()
+        self._cached_statuses: Sequence[ServerStatus] = ()
         self.history = ServerHistory()
         # The server instances whose election term this server has already exceeded, by address.
         self._superseded_incarnations: dict[str, int] = {}
@@ -81,7 +81,7 @@ class PreviousServerMonitor:
         """Probe periodically until canceled."""
         while True:
             await self.poll()
-            is_idle = self.history.former and clock.elapsed_s() > self._last_seen_at + HOUR_S
+            is_idle = self.history.former and clock.elapsed_s() > self._fast_probing_since + HOUR_S
             await asyncio.sleep(IDLE_PROBE_INTERVAL_S if is_idle else PROBE_INTERVAL_S)
 
     async def poll(self) -> None:
@@ -99,7 +99,9 @@ class PreviousServerMonitor:
         """
         history = self._history_with_files(files)
         use_cache = history.former.keys() == self.history.former.keys() and not probe_again
-        statuses = self._statuses if use_cache else await _probe_previous_servers(history, files)
+        statuses = (
+            self._cached_statuses if use_cache else await _probe_previous_servers(history, files)
+        )
         return classify_previous_servers(self._local_status(files), history, statuses)
 
     def on_reread(self, files: LoadedFiles, *, force: bool) -> list[str]:
@@ -110,13 +112,14 @@ class PreviousServerMonitor:
         """
         history = self._history_with_files(files)
         if history.lines != self.history.lines:
-            self._last_seen_at = clock.elapsed_s()  # Resume frequent probing.
+            self._fast_probing_since = clock.elapsed_s()
         warnings: list[str] = []
         if force:
             history, warnings = self._override_conflicts(history)
         self._save_history(history)
         if self.first_probe_done.is_set():
-            self._handle_statuses(self._statuses)
+            # Apply the change now, instead of waiting for the next probe.
+            self._handle_statuses(self._cached_statuses)
         return warnings
 
     def _override_conflicts(self, history: ServerHistory) -> tuple[ServerHistory, list[str]]:
@@ -165,7 +168,7 @@ class PreviousServerMonitor:
         """Clear all waits as soon as this server is master or standby, before it grants a seat."""
         if self.history.awaited and self._node.is_in_production():
             self._save_history(self.history.with_waits_cleared())
-            self._handle_statuses(self._statuses)
+            self._handle_statuses(self._cached_statuses)
 
     def _handle_statuses(self, statuses: Sequence[ServerStatus]) -> None:
         """Update the split-brain protection after probing the servers that this one replaces.
@@ -175,9 +178,13 @@ class PreviousServerMonitor:
         """
         node = self._node
         # Ignore servers that a reload dropped from the list while the probe was in flight.
-        self._statuses = [server for server in statuses if server.address in self.history.former]
+        self._cached_statuses = [
+            server for server in statuses if server.address in self.history.former
+        ]
         local = self._local_status(node.files)
-        history = self._startup_gate.update(local, self.history, self._statuses, clock.elapsed_s())
+        history = self._startup_gate.update(
+            local, self.history, self._cached_statuses, clock.elapsed_s()
+        )
         groups = self._startup_gate.previous_servers
         self._record_running_servers(history, groups.running)
         reason = format_blocked_reason(self._startup_gate.blocked_by)
@@ -202,12 +209,12 @@ class PreviousServerMonitor:
         highest_term = max((server.term for server in newer), default=history.term)
         self._save_history(replace(history, term=highest_term))
         for server in newer:
-            self._advance_term_past(server)
+            self._step_down_if_term_is_stale(server)
         if running:
-            self._last_seen_at = clock.elapsed_s()
+            self._fast_probing_since = clock.elapsed_s()
 
-    def _advance_term_past(self, other: ServerStatus) -> None:
-        """Make a standalone master step down and start a higher term than ``other``, if needed.
+    def _step_down_if_term_is_stale(self, other: ServerStatus) -> None:
+        """Make a standalone master step down, so that it is reelected with a term above ``other``.
 
         Clients that have seen the other server's election term reject a master with a lower one,
         and trust neither of two masters with the same term.

@@ -38,9 +38,10 @@ class CheckoutDenialPredictor:
     """
 
     def __init__(self, node: ServerNode) -> None:
-        """Restore the saved warnings about checkouts that the current rules would deny.
+        """Load the state for two warnings about config changes that break future checkouts.
 
-        Also loads the confirmed license signing keys, to detect when they change.
+        One needs the IDs of the checkouts that the new rules would deny if requested again. The
+        other needs the accepted license signing keys, to detect that a key has been replaced.
         """
         self._node = node
         self._signers_path = node.settings.state_dir / SIGNERS_FILE
@@ -91,16 +92,16 @@ class CheckoutDenialPredictor:
     def on_reread(
         self, files: LoadedFiles, denied: Mapping[str, PredictedDenial], *, force: bool
     ) -> None:
-        """Keep warning about the checkouts that newly reloaded files would deny.
+        """After a config reload, record which current users would be denied their next checkout.
 
-        ``force`` instead dismisses the warnings and accepts the license's signing keys. Call
-        `refresh` afterward.
+        `refresh` turns these into warnings. With ``force``, the administrator accepts the change,
+        so they are cleared, as is any warning about new license signing keys.
         """
         if force:
             self._set_predicted_denials({})
             # Include the keys of license renewals that have not started yet.
             self._confirm_signers(signers_by_feature(files.sources.merged_license))
-        elif self._has_checkouts():
+        elif self._has_checkouts():  # Otherwise, the seat table may still be loading.
             # A full pool needs no persistent warning: the command's output already reports it, and
             # it resolves itself as seats are checked in.
             self._set_predicted_denials(
@@ -120,9 +121,9 @@ class CheckoutDenialPredictor:
             self._set_predicted_denials(await self.predict_denials(self._node.files))
 
     def refresh(self, signers: Signers) -> None:
-        """Publish the alerts about predicted checkout denials and changed license signing keys.
+        """Warn if current users would be denied their next checkout, or a signing key has changed.
 
-        ``signers`` maps each active feature to the public keys that signed it.
+        ``signers`` maps each licensed feature to the public keys that signed its license.
         """
         if self._predicted_denials:
             self._drop_released_checkouts()

@@ -59,27 +59,27 @@ def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> S
     was_standalone = len(stored.lines) == 1 and not stored.awaited
     if [*stored.lines] == servers and not was_standalone:
         return stored
-    triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
+    cluster_metadata = _read_cluster_metadata(state_dir / SEATS_FILE)
     history = stored.with_current_servers(servers, wall_s)
-    if _left_triad_unrecorded(state_dir, stored, servers, triad_meta):
+    if _left_cluster_while_downgraded(state_dir, stored, servers, cluster_metadata):
         history = history.with_waits_cleared()
-    elif not stored.lines or (was_standalone and triad_meta):
+    elif not stored.lines or (was_standalone and cluster_metadata):
         # The list is missing, or it says "standalone" although the seat database is a cluster's.
-        history = _add_inferred_servers(history, state_dir, triad_meta, wall_s)
-        if _table_matches_license(triad_meta, files):
+        history = _add_inferred_servers(history, state_dir, cluster_metadata, wall_s)
+        if _cluster_has_run_with_license(cluster_metadata, files):
             history = history.with_waits_cleared()  # This license has already been in service.
     if history is stored or not history.former:
         return history
     # Keep the cluster ID, to recognize previous servers that still serve the same seats.
-    cluster = triad_meta.get("cluster") or _read_standalone_cluster_id(state_dir)
+    cluster = cluster_metadata.get("cluster") or _read_standalone_cluster_id(state_dir)
     return replace(history, cluster=str(cluster or stored.cluster))
 
 
-def _left_triad_unrecorded(
+def _left_cluster_while_downgraded(
     state_dir: Path,
     stored: ServerHistory,
     servers: Sequence[ServerIdentity],
-    triad_meta: dict[str, Any],
+    cluster_metadata: dict[str, Any],
 ) -> bool:
     """Whether this server already runs standalone, although its history still lists a cluster.
 
@@ -87,7 +87,7 @@ def _left_triad_unrecorded(
     the history. The evidence is a standalone seat database and an unchanged address.
     """
     was_in_cluster = len(stored.lines) > 1
-    if not was_in_cluster or triad_meta or not _read_standalone_cluster_id(state_dir):
+    if not was_in_cluster or cluster_metadata or not _read_standalone_cluster_id(state_dir):
         return False
     stored_local_address = stored.lines[0].address
     return [server.address for server in servers] == [stored_local_address]
@@ -95,7 +95,7 @@ def _left_triad_unrecorded(
 
 def read_triad_cluster_id(state_dir: Path) -> str:
     """Return the cluster ID from a triad server's state directory, or empty if there is none."""
-    return str(_read_triad_metadata(state_dir / SEATS_FILE).get("cluster", ""))
+    return str(_read_cluster_metadata(state_dir / SEATS_FILE).get("cluster", ""))
 
 
 def _read_standalone_cluster_id(state_dir: Path) -> str:
@@ -107,16 +107,16 @@ def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHi
 
     Release 0.6.0 did not save this, so it is derived from the last active configuration.
     """
-    triad_meta = _read_triad_metadata(state_dir / SEATS_FILE)
+    cluster_metadata = _read_cluster_metadata(state_dir / SEATS_FILE)
     last_active = _read_last_active_servers(state_dir)
-    if _table_matches_license(triad_meta, files):
+    if _cluster_has_run_with_license(cluster_metadata, files):
         return set()  # The current servers have already taken over the seats.
     if just_replaced := last_active.intersection(stored.former):
         return just_replaced
     # Nothing to wait for if the saved servers were already active. However, a forced reload marks
     # them active early, so a standalone server must also have migrated the cluster's database.
     saved_addresses = {server.address for server in stored.lines}
-    migration_pending = len(stored.lines) == 1 and triad_meta
+    migration_pending = len(stored.lines) == 1 and cluster_metadata
     if last_active == saved_addresses and not migration_pending:
         return set()
     # Without evidence, wait for all except those that may have their own license.
@@ -134,9 +134,9 @@ def _read_last_active_servers(state_dir: Path) -> set[str]:
     return {*names.split(",")}
 
 
-def _table_matches_license(triad_meta: dict[str, Any], files: LoadedFiles) -> bool:
+def _cluster_has_run_with_license(cluster_metadata: dict[str, Any], files: LoadedFiles) -> bool:
     """Whether a triad's seat table was last written under this license's SERVER lines."""
-    return {*triad_meta.get("servers", ())} == {*list_server_ids(files.license.servers)}
+    return {*cluster_metadata.get("servers", ())} == {*list_server_ids(files.license.servers)}
 
 
 def _read_log(state_dir: Path) -> str:
@@ -148,30 +148,30 @@ def _read_log(state_dir: Path) -> str:
 
 
 def _add_inferred_servers(
-    history: ServerHistory, state_dir: Path, triad_meta: dict[str, Any], wall_s: float
+    history: ServerHistory, state_dir: Path, cluster_metadata: dict[str, Any], wall_s: float
 ) -> ServerHistory:
     """Add previous servers that an old release did not record, using its log and seat database.
 
     These are later probed, to make sure that they have stopped granting the same seats.
     """
     log = _read_log(state_dir)
-    old_peers = set[str]()
-    if triad_meta:
-        predecessors = _guess_triad_addresses(state_dir, triad_meta, log)
+    maybe_independent = set[str]()
+    if cluster_metadata:
+        must_stop = _guess_cluster_addresses(state_dir, cluster_metadata, log)
     else:
         # A standalone server may have been moved, so check the last address that it logged.
-        predecessors = _find_last_logged_address(log)
+        must_stop = _find_last_logged_address(log)
         # It may also have left a cluster earlier. Those peers may have their own licenses by now,
-        # so they matter only if they still run as a cluster.
-        old_meta = _read_triad_metadata(state_dir / f"{SEATS_FILE}.old")
-        old_peers = _guess_triad_addresses(state_dir, old_meta, log)
-    candidates = sorted(predecessors | old_peers)
+        # so they matter only while they still run as a three-server cluster (a triad).
+        old_meta = _read_cluster_metadata(state_dir / f"{SEATS_FILE}.old")
+        maybe_independent = _guess_cluster_addresses(state_dir, old_meta, log)
+    candidates = sorted(must_stop | maybe_independent)
     previous = [address for address in candidates if not _is_in_current_license(address, history)]
     return replace(
         history,
         former={**dict.fromkeys(previous, wall_s), **history.former},
-        only_as_triad=tuple(address for address in previous if address not in predecessors),
-    ).with_servers_to_wait_for(predecessors)
+        only_as_triad=tuple(address for address in previous if address not in must_stop),
+    ).with_servers_to_wait_for(must_stop)
 
 
 def _find_last_logged_address(log: str) -> set[str]:
@@ -189,13 +189,15 @@ def _is_in_current_license(address: str, history: ServerHistory) -> bool:
     return any(server.address in forms for server in history.lines)
 
 
-def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str) -> set[str]:
-    """Guess the ``port@host`` addresses of the cluster that last used this state directory.
+def _guess_cluster_addresses(
+    state_dir: Path, cluster_metadata: dict[str, Any], log: str
+) -> set[str]:
+    """Guess the ``port@host`` addresses of the old cluster, to probe whether it is still running.
 
-    Old releases did not save them, so every host found in the seat table metadata, etcd config or
-    log is combined with every known port. Wrong guesses are harmless.
+    Old releases did not save them, so every host found in the database metadata, etcd config or log
+    is combined with every known port. A wrong guess only costs one more address to probe.
     """
-    hosts, ports = _extract_hosts_and_ports(triad_meta)
+    hosts, ports = _extract_hosts_and_ports(cluster_metadata)
     # The metadata may omit peers that were never master, so check the etcd config and log too.
     with suppress(*_READ_ERRORS):
         etcd_config = read_json(state_dir / MANAGED_ETCD_DIR / "etcd.yaml")
@@ -203,7 +205,7 @@ def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str
             _, _, url = member.partition("=")
             hosts.add(urlsplit(url).hostname or "")
     peers_newest_first = list(dict.fromkeys(reversed(_find_logged_peers(log))))
-    hosts.update(peers_newest_first[:2])
+    hosts.update(peers_newest_first[:2])  # Each of the three servers has two peers.
     return {
         format_server_name((host.strip("[]").lower(), port))
         for host in hosts - {""}
@@ -211,25 +213,28 @@ def _guess_triad_addresses(state_dir: Path, triad_meta: dict[str, Any], log: str
     }
 
 
-def _extract_hosts_and_ports(triad_meta: dict[str, Any]) -> tuple[set[str], set[int]]:
+def _extract_hosts_and_ports(cluster_metadata: dict[str, Any]) -> tuple[set[str], set[int]]:
     """Collect the server hosts and ports in a cluster's stored metadata, on a best-effort basis."""
     hosts = set[str]()
     ports = set[int]()
     with suppress(*_READ_ERRORS):
-        for server in triad_meta["servers"]:
+        for server in cluster_metadata["servers"]:
             # Each entry is port@hostid, or port@host if the servers share a hardware ID.
             port, _, machine = unquote(server.rstrip("+")).partition("@")
             ports.add(int(port))
             host = machine.removeprefix("hostname=")
-            if not _match_hostid(host):
+            if not _match_hostid(host):  # Skip hardware IDs, such as MAC addresses.
                 hosts.add(host)
-        # Add the last three masters. Entries are (port@host, end time); the current one has no end.
-        masters = sorted(triad_meta["masters"].values(), key=lambda entry: entry[1] or float("inf"))
+        # The cluster has three servers, so its last three masters are likely to be members.
+        # Entries are (port@host, end time); the current master has no end time.
+        masters = sorted(
+            cluster_metadata["masters"].values(), key=lambda entry: entry[1] or float("inf")
+        )
         hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
     return hosts, ports
 
 
-def _read_triad_metadata(path: Path) -> dict[str, Any]:
+def _read_cluster_metadata(path: Path) -> dict[str, Any]:
     """Return the table metadata from a triad server's seat database, or {} if it is unreadable."""
     with suppress(*_READ_ERRORS):
         return dict(
