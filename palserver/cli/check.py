@@ -18,6 +18,8 @@ from palserver.state_dir.admin_channel import send_command
 from palserver.state_dir.directory import check_state_dir_writable, is_unused
 
 if TYPE_CHECKING:
+    from palserver.config.changes.comparison import ConfigSummary
+    from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ChangeImpact
     from palserver.config.files.loader import LoadedFiles
     from palserver.config.settings import Settings
@@ -166,27 +168,39 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
     """
     from palserver.config.changes.comparison import ConfigSummary
     from palserver.config.changes.config_history import ConfigHistory
-    from palserver.config.changes.impact import ClientUsage, assess_change
-    from palserver.node.monitors.previous_servers import probe_before_startup
 
     now_s = clock.wall_s()
     history = ConfigHistory(settings.state_dir)
     last_run = history.last._replace(until_s=now_s) if history.last else None
-    old_config = last_run.config if last_run else None
     new_config = ConfigSummary.from_files(files)
-    # Servers named in earlier licenses may still be running and granting the same seats.
-    previous_servers = probe_before_startup(settings.state_dir, files, is_running=False)
-    previous_cluster = history.recent_triad(now_s)  # Empty unless recently in a cluster.
-    usage = ClientUsage(recent_triad=previous_cluster)
-    impact = assess_change(old_config, new_config, usage, previous_servers, now_s)
-    # Skip the split-brain check for a new cluster member, because the standalone server that it
-    # replaces is expected to still be running.
-    is_rejoining_cluster = files.license.is_triad and previous_cluster
-    if is_rejoining_cluster and not impact.blocked_reason:
-        impact = impact._replace(blocked_reason=_detect_split_brain(files, settings.state_dir))
-    # Unlike a reload, startup only warns about harmful changes.
+    impact = _compare_with_last_run(history, new_config, files, settings.state_dir, now_s)
+    # Harmful changes do not prevent a startup, so report them as alerts, not as fatal problems.
     alerts = history.alerts(last_run, new_config, settings, now_s)
     return impact._replace(problems=[]), alerts
+
+
+def _compare_with_last_run(
+    history: ConfigHistory,
+    new_config: ConfigSummary,
+    files: LoadedFiles,
+    state_dir: Path,
+    now_s: float,
+) -> ChangeImpact:
+    """Report what has changed since the server last ran, and whether it would risk split-brain."""
+    from palserver.config.changes.impact import ClientUsage, assess_change
+    from palserver.node.monitors.previous_servers import probe_before_startup
+
+    old_config = history.last.config if history.last else None
+    replaced_servers = probe_before_startup(state_dir, files, is_running=False)
+    # If this server was recently in a triad (a three-server cluster), clients may still use it.
+    old_cluster_addresses = history.recent_triad(now_s)
+    usage = ClientUsage(recent_triad=old_cluster_addresses)
+    impact = assess_change(old_config, new_config, usage, replaced_servers, now_s)
+    # A peer that runs standalone is normal while a cluster is first set up, but a conflict later.
+    is_rejoining_cluster = files.license.is_triad and old_cluster_addresses
+    if is_rejoining_cluster and not impact.blocked_reason:
+        return impact._replace(blocked_reason=_detect_split_brain(files, state_dir))
+    return impact
 
 
 def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:

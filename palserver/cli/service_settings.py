@@ -44,15 +44,24 @@ def redact_keys(args: Iterable[str], settings: Settings) -> dict[str, str]:
 
     Pass the raw arguments, because shell quoting can alter a secret so that it is not detected.
     """
-    # Reading the keys registers them for redaction. The file may only exist on the target machine.
-    with suppress(ConfigError):
-        read_access_keys(settings.access_keys)
-    file_args = {*map(str, settings.paths()), *(str(path) for _, path in settings.overridden)}
+    _register_secrets_for_redaction(settings)
+    file_args = _collect_file_arguments(settings)
     redacted = {arg: _redact_argument(arg, is_file=arg in file_args) for arg in args}
     for arg, safe_arg in redacted.items():
         if safe_arg != arg:
             warn(f"{safe_arg} looks like a key. Specify the key file, not the key itself.")
     return redacted
+
+
+def _register_secrets_for_redaction(settings: Settings) -> None:
+    """Read the access keys, which makes them known to `hide_secrets`."""
+    with suppress(ConfigError):  # The file may only exist on the target machine.
+        read_access_keys(settings.access_keys)
+
+
+def _collect_file_arguments(settings: Settings) -> set[str]:
+    """Return all configured file paths, including those overridden by a repeated flag."""
+    return {*map(str, settings.paths()), *(str(path) for _, path in settings.overridden)}
 
 
 def _redact_argument(arg: str, *, is_file: bool) -> str:
@@ -203,9 +212,16 @@ def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
         files = load_server_files(new)
         listen = fill_derived_settings(new, files).listen
         _, port = machine.get_listen_endpoint(files.server, listen)
-        # Get the running service's port. A test bind to it is skipped, as it would fail.
-        with suppress(PalError):
-            if old:
-                port = send_command(old.state_dir, "served").get("port", port)
-        machine.check_listen_after_restart(files.server, listen, port or 0)
+        # The old service still occupies its port, so that one is exempt from the bind test.
+        occupied_port = _query_service_port(old, default=port)
+        machine.check_listen_after_restart(files.server, listen, occupied_port or 0)
     return files
+
+
+def _query_service_port(service: Settings | None, default: int | None) -> int | None:
+    """Return the port that an installed service listens on, or ``default`` if it is unknown."""
+    port = default
+    with suppress(PalError):
+        if service:
+            port = send_command(service.state_dir, "served").get("port", default)
+    return port

@@ -167,15 +167,15 @@ class DenialAggregator:
         if denial.feature not in licensed_features:
             return CountedEvent("DENIED", UNLICENSED, None)
         user = str(denial.holder["user"])
-        job = _job_key(denial)
+        client = _job_key(denial)
         if group.is_overflow:  # The address has exceeded its rate limit.
             user = OTHER_USERS
-            job = (denial.feature, denial.address)
+            client = (denial.feature, denial.address)
         # Count a seat shortage once per client process, however often it retries.
-        no_seat = get_denial_reason(denial) in SHORTAGE_REASONS and self._record_shortage_if_new(
-            job, now
-        )
-        return CountedEvent("DENIED", denial.feature, user, no_seat, _event_host_key(denial, user))
+        is_shortage = get_denial_reason(denial) in SHORTAGE_REASONS
+        is_new_shortage = is_shortage and self._record_shortage_if_new(client, now)
+        host = _event_host_key(denial, user)
+        return CountedEvent("DENIED", denial.feature, user, no_seat=is_new_shortage, host=host)
 
     def _count_queued(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
         """Count a queued checkout, and remember how to count it if it is abandoned."""

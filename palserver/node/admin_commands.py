@@ -132,10 +132,7 @@ class AdminCommandHandler:
             self._compare_server_keys(plan.after_reread),
             self.previous_servers.preview(plan.after_reread, probe_again=probe_again),
         )
-        usage = ClientUsage(
-            summarize_checkouts(self._node.held_checkouts()),
-            recent_triad=self.change_warnings.recent_triad(),
-        )
+        usage = self._summarize_client_usage()
         impact = assess_change(
             self.file_monitor.active_config,
             new_config,
@@ -146,6 +143,13 @@ class AdminCommandHandler:
         impact = self._add_election_blocker(impact, plan.after_reread)
         changes = [*impact.changes, *key_diff.changes, *_describe_setting_changes(plan)]
         return impact._replace(changes=changes, problems=[*impact.problems, *key_diff.problems])
+
+    def _summarize_client_usage(self) -> ClientUsage:
+        """Return the current checkouts, and any old cluster addresses that clients may use."""
+        return ClientUsage(
+            summarize_checkouts(self._node.held_checkouts()),
+            recent_triad=self.change_warnings.recent_triad(),
+        )
 
     async def _store_password(self, password: PasswordHash) -> Mapping[str, object]:
         state_dir = self._node.settings.state_dir
@@ -232,22 +236,34 @@ class AdminCommandHandler:
         wall_s = self._node.license_time_s()
         plan, new_config, restart_alerts = await self.file_monitor.dry_run(flags, load)
         impact = await self._assess_reread(plan, new_config, probe_again=True)
+        alerts = await self._collect_dry_run_alerts(plan, new_config, restart_alerts, wall_s)
+        new_files = plan.after_restart
+        return build_config_report(new_files, impact, alerts, plan.pending_restart, wall_s)
+
+    async def _collect_dry_run_alerts(
+        self,
+        plan: RereadPlan,
+        new_config: ConfigSummary,
+        restart_alerts: list[Alert],
+        wall_s: float,
+    ) -> list[Alert]:
+        """List all warnings that would apply if the server restarted with the new configuration.
+
+        Risks to current users come first: denied checkouts and changed license signing keys.
+        """
         files = plan.after_restart
         restart_alerts += await self._check_restart(plan)
         restart_alerts += [
             alert for alert in self._node.store.view().alerts if alert.kind == "store"
         ]
         restart_alerts += await self._check_network(files)
-        risk_alerts = self._denial_predictor.detailed_alerts(
-            await self._denial_predictor.predict_denials(files), new_config.signers
-        )
-        alerts = [
-            *risk_alerts,
+        denials = await self._denial_predictor.predict_denials(files)
+        return [
+            *self._denial_predictor.detailed_alerts(denials, new_config.signers),
             *check_access_key_exposure(files.settings),
             *files.alerts_at(wall_s),
             *restart_alerts,
         ]
-        return build_config_report(files, impact, alerts, plan.pending_restart, wall_s)
 
     async def _check_network(self, files: LoadedFiles) -> list[Alert]:
         """Warn about the addresses that the server would listen on after a restart.

@@ -272,7 +272,7 @@ class MasterRequestProcessor:
         return LicenseRequestDispatcher(
             config,
             self._table,
-            self,
+            write_log=self,
             failover_s=self._store.view().failover_s,
             now=clock.elapsed_s(),
             rules=build_option_rules(config.options, config.lines) if config.options else None,

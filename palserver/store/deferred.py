@@ -54,11 +54,15 @@ class LazySqliteStore:
             await self.close()
             self._before_opening(self._state_dir)
             if seen_term:
-                with closing(SeatDatabase(self._state_dir)) as db, suppress(sqlite3.Error):
-                    db.adopt_cluster(db.cluster, seen_term)
+                self._raise_stored_term(seen_term)
             self._store = SqliteStore(self._state_dir)  # Opening it starts the next term.
             self._store.on_change = self.on_change
         return await self._store.become_master(features)
+
+    def _raise_stored_term(self, min_term: int) -> None:
+        """Raise the database's election term to at least ``min_term``, keeping its cluster ID."""
+        with closing(SeatDatabase(self._state_dir)) as db, suppress(sqlite3.Error):
+            db.adopt_cluster(db.cluster, min_term)
 
     async def write(self, records: Sequence[Record]) -> None:
         """See `SeatStore`."""

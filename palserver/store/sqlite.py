@@ -44,15 +44,20 @@ class SqliteStore:
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """Load the seat table and start serving, read-only if the disk is currently unwritable."""
-        if self._is_master and self._retry_timer is None:
+        if self._is_master and not self._is_disk_unwritable:
             # Records are versioned by (election term, counter). The counter restarts on reelection,
             # so the term must increase for new writes to sort after the stored ones.
             self._begin_term()
         table = SeatTable(features, self._database.records(), now=clock.elapsed_s())
         self._is_master = True
         return MasterTerm(
-            number=self._view.term, table=table, is_read_only=self._retry_timer is not None
+            number=self._view.term, table=table, is_read_only=self._is_disk_unwritable
         )
+
+    @property
+    def _is_disk_unwritable(self) -> bool:
+        """Whether a write has failed, and no retry has succeeded yet."""
+        return self._retry_timer is not None
 
     async def write(self, records: Sequence[Record]) -> None:
         """Persist records. On failure, alert the administrator and poll the disk for recovery."""

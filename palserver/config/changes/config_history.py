@@ -116,19 +116,29 @@ class ConfigHistory:
         A change is harmful if it revokes seats or locks clients out. In that case the ``previous``
         configuration is stored too, so that the warning survives a restart. Ignores write errors.
         """
+        self._retain_configs_with_warnings(previous, current, wall_s)
+        self._record_cluster_departure(current, wall_s)
+        self.last = ConfigSnapshot(current, usage)
+        self._save_history(self.last)
+
+    def _retain_configs_with_warnings(
+        self, previous: ConfigSnapshot | None, current: ConfigSummary, wall_s: float
+    ) -> None:
+        """Keep the old configurations whose replacement by ``current`` harms clients.
+
+        They are needed to repeat the warning until the administrator confirms the change.
+        """
         old_configs = self._list_configs_to_compare(previous, current, wall_s)
-        with_warnings = [
-            snapshot for snapshot in old_configs if _list_harmful_effects(snapshot, current, wall_s)
-        ]
+        with_warnings = [old for old in old_configs if _list_harmful_effects(old, current, wall_s)]
         self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
+
+    def _record_cluster_departure(self, current: ConfigSummary, wall_s: float) -> None:
+        """If this server has left its cluster, keep the addresses that clients may still use."""
         if self.last and _is_triad(self.last.config) and not _is_triad(current):
-            # The server has left its cluster, whose addresses clients may still be using.
             self._last_triad_servers = self.last.config.servers
             self._standalone_since_s = wall_s
-        self.last = ConfigSnapshot(current, usage)
-        self._save(self.last)
 
-    def _save(self, last: ConfigSnapshot) -> None:
+    def _save_history(self, last: ConfigSnapshot) -> None:
         """Write the history to disk if it has changed. A failed write is retried next time."""
         data = {
             "version": FORMAT_VERSION,
@@ -152,19 +162,29 @@ class ConfigHistory:
         """
         if previous is None:
             return self.unconfirmed
-        usage = previous.usage._replace(recent_triad=self.recent_triad(wall_s))
-        previous = previous._replace(usage=usage)
-        recent = [old for old in self.unconfirmed if wall_s < old.until_s + WARNING_DURATION_S]
-        is_rollback = any(_is_equivalent(old.config, current, wall_s) for old in recent)
-        if is_rollback:
-            # Undoing a change needs no "reconfigure your clients" warning. That warning expires
-            # with the snapshot's age, so backdate the snapshot.
-            previous = previous._replace(until_s=0.0)
+        previous = self._with_old_cluster_addresses(previous, wall_s)
+        if self._is_rollback(current, wall_s):
+            # Clients are still set up for the restored configuration.
+            previous = _without_reconfigure_reminders(previous)
         return [*self.unconfirmed, previous]
+
+    def _with_old_cluster_addresses(self, old: ConfigSnapshot, wall_s: float) -> ConfigSnapshot:
+        """Add the addresses of this server's recent cluster, which clients may still be using."""
+        return old._replace(usage=old.usage._replace(recent_triad=self.recent_triad(wall_s)))
+
+    def _is_rollback(self, current: ConfigSummary, wall_s: float) -> bool:
+        """Return whether ``current`` restores a configuration that was recently replaced."""
+        recent = [old for old in self.unconfirmed if wall_s < old.until_s + WARNING_DURATION_S]
+        return any(_is_equivalent(old.config, current, wall_s) for old in recent)
 
 
 def _is_triad(config: ConfigSummary) -> bool:
     return "," in config.servers
+
+
+def _without_reconfigure_reminders(snapshot: ConfigSnapshot) -> ConfigSnapshot:
+    """Backdate a snapshot, so that its reminders to reconfigure clients have already expired."""
+    return snapshot._replace(until_s=0.0)
 
 
 def _is_equivalent(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> bool:

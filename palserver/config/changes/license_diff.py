@@ -61,10 +61,15 @@ def _extract_fields(line: FeatureLine | PackageLine | ServerLine | VendorLine) -
     # If a keyword is repeated, its first occurrence wins.
     pairs += dict(reversed(getattr(line, "attributes", ()))).items()
     return {
-        name: "" if value is True else hide_secrets(str(value), guesses=False)
+        name: _format_field_value(value)
         for name, value in pairs
         if name not in _IGNORED_FIELDS and value is not None and value is not False
     }
+
+
+def _format_field_value(value: object) -> str:
+    """Return a value as text, with known secrets masked. A bare keyword (True) has no text."""
+    return "" if value is True else hide_secrets(str(value), guesses=False)
 
 
 def describe_line_changes(

@@ -60,11 +60,12 @@ def _sort_packages_for_old_clients(license_file: LicenseFile, today: date) -> li
     }
 
     def sort_key(package: PackageLine) -> tuple[bool, int, int, int]:
-        # Prefer unexpired lines, then those with most of the original components, then larger ones.
         components = _component_counts(package)
+        # Old servers sent the file's first definition, so its components must keep working.
         original = _component_counts(first_definitions[_package_key(package)])
         retained = sum(components.get(name, 0) >= count for name, count in original.items())
-        return package.line not in unexpired, -retained, -len(components), package.line
+        is_expired = package.line not in unexpired
+        return is_expired, -retained, -len(components), package.line
 
     return sorted({package.line: package for _, package in enabled}.values(), key=sort_key)
 

@@ -165,7 +165,8 @@ def _read_and_validate(
         ignored_files=find_ignored_licenses(paths, licenses),
     )
     validation = sources.validate(wall_s)
-    if validation.errors and validation.license.parts and sources.main is None:
+    merged_files = validation.license.parts
+    if validation.errors and merged_files and sources.main is None:
         # The merged files may conflict, and none takes precedence. Pick one as the reference, so
         # that the error tells the administrator to remove the others.
         preferred = choose_license_to_keep(

@@ -377,13 +377,19 @@ def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
     ``listen`` may default to ``0.0.0.0`` if the host name resolves only to loopback.
     """
     with_etcd = files.settings.with_etcd
-    is_key_discovered = files.key_path != settings.server_key
     listen = settings.listen
-    # Only newer installations use managed etcd or key discovery. An upgrade must not expose an
-    # older, loopback-only installation to the network.
-    if not listen and (with_etcd or is_key_discovered):
+    if not listen and _may_listen_on_all_interfaces(settings, files):
         listen = choose_wildcard_address(files.server)
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
+
+
+def _may_listen_on_all_interfaces(settings: Settings, files: LoadedFiles) -> bool:
+    """Return whether the installation is known to be new, because it uses a recent feature.
+
+    An older one may rely on being loopback-only, and an upgrade must not expose it to the network.
+    """
+    is_key_discovered = files.key_path != settings.server_key
+    return files.settings.with_etcd or is_key_discovered
 
 
 def _find_server_key(licenses: Sequence[LicenseFile], server: ServerLine) -> Path | None:

@@ -29,9 +29,7 @@ class OptionsFileTracker:
 
         A missing or blank file may be an accident, so it clears the saved name only with ``force``.
         """
-        options = files.options
-        has_rules = options is not None and bool(options.rules or options.others)
-        name = Path(options.path or "").name if options and has_rules else ""
+        name = _get_options_file_name(files)
         if name != self._last_file_name and (force or files.has_options):
             self._last_file_name = name
             with suppress(OSError):
@@ -58,3 +56,11 @@ class OptionsFileTracker:
             " `palserver reread`. To run without rules, add --force."
         )
         yield Alert(kind="options", text=text)
+
+
+def _get_options_file_name(files: LoadedFiles) -> str:
+    """Return the options file's name, or "" if it has no rules or settings that could be lost."""
+    options = files.options
+    if options and (options.rules or options.others):
+        return Path(options.path or "").name
+    return ""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from palclient.licenses.file.hostid import normalize_hostid
@@ -88,38 +88,58 @@ class ServerHistory:
     awaited: frozenset[str] = frozenset()
     dismissed: frozenset[str] = frozenset()
 
+    @property
+    def current_servers(self) -> Sequence[ServerIdentity]:
+        """The servers in the last recorded license, with the local server first."""
+        return self.lines
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether the last recorded license lists only this server."""
+        return len(self.lines) == 1
+
+    def may_have_own_license(self, address: str) -> bool:
+        """Return whether a previous server may be licensed separately, despite its cluster ID."""
+        return address in self.only_as_triad
+
     def with_current_servers(
         self, servers: Sequence[ServerIdentity], wall_s: float
     ) -> ServerHistory:
         """Return the history updated for a newly loaded license. The local server comes first.
 
         A server that was dropped from the license may still be running and granting the same seats.
-        Its address is kept in ``former``, so that this server can wait for it to stop.
+        Its address is remembered, so that this server can wait for it to stop.
         """
-        if list(servers) == list(self.lines):
+        if list(servers) == list(self.current_servers):
             return self
         local, *peers = servers
-        peer_addresses = {peer.address for peer in peers}
         dropped = self._find_dropped_addresses(local, peers)
-        last_seen = {name: at_s for name, at_s in self.former.items() if name not in peer_addresses}
+        history = self._with_previous_servers(dropped, {peer.address for peer in peers}, wall_s)
+        old_addresses = [address for address in self.own_addresses if address != local.address]
+        own_addresses = (*old_addresses, local.address)[-MAX_LOCAL_ADDRESSES:]
+        history = replace(history, lines=tuple(servers), own_addresses=own_addresses)
+        return history.with_servers_to_wait_for(dropped)
+
+    def _with_previous_servers(
+        self, dropped: Sequence[str], peers: Collection[str], wall_s: float
+    ) -> ServerHistory:
+        """Return a copy with the ``dropped`` addresses added to the bounded list of former servers.
+
+        Old entries for current ``peers`` are removed, because they are part of the cluster again.
+        """
+        last_seen = {address: at_s for address, at_s in self.former.items() if address not in peers}
         last_seen |= dict.fromkeys(dropped, wall_s)
         most_recent = sorted(last_seen.items(), key=lambda item: item[1])[-MAX_PREVIOUS_SERVERS:]
-        old_addresses = [address for address in self.own_addresses if address != local.address]
-        return replace(
-            self,
-            lines=tuple(servers),
-            former=dict(most_recent),
-            only_as_triad=tuple(name for name in self.only_as_triad if name not in peer_addresses),
-            own_addresses=(*old_addresses, local.address)[-MAX_LOCAL_ADDRESSES:],
-        ).with_servers_to_wait_for(dropped)
+        maybe_independent = tuple(address for address in self.only_as_triad if address not in peers)
+        return replace(self, former=dict(most_recent), only_as_triad=maybe_independent)
 
     def _find_dropped_addresses(
         self, local: ServerIdentity, peers: Sequence[ServerIdentity]
     ) -> list[str]:
         """Return the addresses of the recorded servers that a new license no longer lists."""
-        if not self.lines:
+        if not self.current_servers:
             return []
-        old_local, *old_peers = self.lines
+        old_local, *old_peers = self.current_servers
         addresses = {peer.address for peer in peers}
         # A peer with the same host ID and key has only been renamed.
         machines = {peer.machine for peer in peers} - {"", local.machine}
@@ -202,23 +222,30 @@ def read_server_history(
     saved, ``infer_awaited`` supplies it (by default, all previous servers).
     """
     try:
-        stored = read_json(state_dir / SERVER_HISTORY_FILE)
-        history = ServerHistory(
-            lines=tuple(
-                ServerIdentity(str(address), str(machine)) for address, machine in stored["lines"]
-            ),
-            former={name: float(seen_s) for name, seen_s in stored["former"].items()},
-            only_as_triad=tuple(map(str, stored["only_as_triad"])),
-            own_addresses=tuple(map(str, stored["own_addresses"])),
-            cluster=str(stored["cluster"]),
-            term=int(stored["term"]),
-        )
+        history = _parse_history(read_json(state_dir / SERVER_HISTORY_FILE))
     except _READ_ERRORS:
         return ServerHistory()
     if not history.former:
         return history
     return _restore_wait_list(state_dir, history) or history.with_servers_to_wait_for(
         infer_awaited(history)
+    )
+
+
+def _parse_history(stored: Mapping[str, Any]) -> ServerHistory:
+    """Deserialize ``servers.json``, coercing each value so that a corrupt file fails early."""
+    current_servers = tuple(
+        ServerIdentity(str(address), str(machine)) for address, machine in stored["lines"]
+    )
+    last_seen_by_address = {address: float(at_s) for address, at_s in stored["former"].items()}
+    maybe_licensed_separately = tuple(map(str, stored["only_as_triad"]))
+    return ServerHistory(
+        lines=current_servers,
+        former=last_seen_by_address,
+        only_as_triad=maybe_licensed_separately,
+        own_addresses=tuple(map(str, stored["own_addresses"])),
+        cluster=str(stored["cluster"]),
+        term=int(stored["term"]),
     )
 
 

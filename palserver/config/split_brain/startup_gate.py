@@ -73,6 +73,15 @@ class ServerStatus:
         """Whether this server has a single-server license."""
         return len(self.triad) == 1
 
+    @property
+    def is_cluster_member(self) -> bool:
+        """Whether this server's license lists other servers too."""
+        return len(self.triad) > 1
+
+    def license_lists(self, name: str) -> bool:
+        """Return whether this server's license includes the server with this name."""
+        return matches_any_server(name, self.triad)
+
 
 class PreviousServerGroups(NamedTuple):
     """The previous servers that responded, grouped by their effect on this server.
@@ -165,9 +174,8 @@ def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerSt
     if is_in_triad_with_local_server(history, other):
         return True  # Its three-server license also covers this server.
     # A server that split off with its own license may have kept the cluster ID.
-    may_be_licensed_separately = other.address in history.only_as_triad
     is_same_cluster = bool(other.cluster) and other.cluster in {local.cluster, history.cluster}
-    return is_same_cluster and not may_be_licensed_separately
+    return is_same_cluster and not history.may_have_own_license(other.address)
 
 
 def _has_active_master(
@@ -183,7 +191,7 @@ def _has_active_master(
     if masters := [server for server in running if server.node == other.master]:
         return masters[0].is_master
     # If it names this server or a current peer as master, it is only seeing a stale etcd key.
-    return bool(other.master) and not matches_any_server(other.master, local.triad)
+    return bool(other.master) and not local.license_lists(other.master)
 
 
 def _may_elect_master(
@@ -194,16 +202,23 @@ def _may_elect_master(
     ``running`` lists all reachable servers from an earlier license for the same seats.
     """
     if other.is_standalone:
-        # Two standalone servers that start together would each see the other as inactive, so break
-        # the tie alphabetically. A cluster always has priority over a standalone server.
-        other_has_priority = local.is_standalone and other.triad[0] < local.triad[0]
-        is_waiting_for_us = local.node in other.defers_to
-        return is_waiting_for_us and other_has_priority
+        return _wins_startup_tiebreak(local, other)
     # Two running members can regain quorum, which they may lose briefly when the third stops.
     return other.quorum or any(
-        server.node != other.node and matches_any_server(server.node, other.triad)
-        for server in running
+        server.node != other.node and other.license_lists(server.node) for server in running
     )
+
+
+def _wins_startup_tiebreak(local: ServerStatus, other: ServerStatus) -> bool:
+    """Return whether the standalone server ``other`` goes first when both servers are starting.
+
+    If each checks that the other is inactive, both would go ahead. So the lower address wins.
+    """
+    if not local.is_standalone:
+        return False  # A cluster always has priority over a standalone server.
+    (local_address,), (other_address,) = local.triad, other.triad
+    is_checking_us = local.node in other.defers_to
+    return is_checking_us and other_address < local_address
 
 
 class StartupGate:
@@ -242,18 +257,41 @@ class StartupGate:
         if any(peer.is_master for peer in old_peers):
             # The old cluster is still active, even if it was unreachable at first. Resume waiting.
             history = history.with_servers_to_wait_for(self._initial_wait_list)
+        history = self._apply_responses(local, history, responses, now)
+        self._publish_potential_blockers(history.awaited, running, old_peers)
+        return history
+
+    def _apply_responses(
+        self,
+        local: ServerStatus,
+        history: ServerHistory,
+        responses: Sequence[ServerStatus],
+        now: float,
+    ) -> ServerHistory:
+        """Decide from their status responses which old servers must stop before this one serves.
+
+        Returns the history without those that have rejoined this cluster and so cannot conflict.
+        """
         self.previous_servers = classify_previous_servers(local, history, responses)
         rejoined = [server.address for server in self.previous_servers.rejoined]
         history = history.without_servers(rejoined)
         self._update_blockers(history.awaited, now)
-        # Publish which servers can block this one, both by reported name and by probed address.
-        names = {
-            server.node
-            for server in running
-            if server.address in history.awaited or server in old_peers
-        }
-        self.defers_to = sorted(names | history.awaited)
         return history
+
+    def _publish_potential_blockers(
+        self,
+        wait_list: frozenset[str],
+        running: Sequence[ServerStatus],
+        old_peers: Sequence[ServerStatus],
+    ) -> None:
+        """Advertise which servers this one would yield to, so that they can break a startup tie.
+
+        A server may not know the address that it is reached at, so its own name is listed too.
+        """
+        names = {
+            server.node for server in running if server.address in wait_list or server in old_peers
+        }
+        self.defers_to = sorted(names | wait_list)
 
     def _find_members_of_old_cluster(
         self, local: ServerStatus, running: Sequence[ServerStatus], now: float
@@ -270,8 +308,8 @@ class StartupGate:
             server
             for server in running
             if server.address in self._initial_wait_list
-            and len(server.triad) > 1
-            and _count_shared_servers(local, server)
+            and server.is_cluster_member
+            and _count_shared_servers(local, server) > 0  # Its license still lists this server.
         ]
 
     def _update_blockers(self, awaited: Collection[str], now: float) -> None:

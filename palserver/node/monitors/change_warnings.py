@@ -45,7 +45,7 @@ class ConfigChangeMonitor:
 
         Returns whether this call found license or rule edits made while the server was stopped.
         """
-        self._startup_server_names = self._startup_server_names or config.servers
+        self._remember_listen_address(config)
         rules_changed = False
         if self._recorded_config is None:
             # Startup changes can be assessed only once the server is up and knows the checkouts.
@@ -77,18 +77,24 @@ class ConfigChangeMonitor:
         dismisses all such warnings instead. Call `refresh` afterward to publish the result.
         """
         previous = self._with_actual_listen_address(previous)
+        is_startup_complete = self._recorded_config is not None
         if force:
-            self._history.unconfirmed = []
-            self._config_before_startup = None
+            self._dismiss_warnings()
             self._record(config)
-        elif self._recorded_config is not None:
-            baseline = ConfigSnapshot(previous, ClientUsage(), self._node.license_time_s())
-            self._record(config, baseline)
+        elif is_startup_complete:
+            self._record(config, self._snapshot(previous))
         elif self._config_before_startup is None:
             # The server is still starting, so leave the comparison to the startup check.
-            self._config_before_startup = ConfigSnapshot(
-                previous, ClientUsage(), self._node.license_time_s()
-            )
+            self._config_before_startup = self._snapshot(previous)
+
+    def _dismiss_warnings(self) -> None:
+        """Forget the old configurations that the warnings are derived from."""
+        self._history.unconfirmed = []
+        self._config_before_startup = None
+
+    def _snapshot(self, config: ConfigSummary) -> ConfigSnapshot:
+        """Return a snapshot, without usage data, of a configuration that was active until now."""
+        return ConfigSnapshot(config, ClientUsage(), self._node.license_time_s())
 
     def on_shutdown(self) -> None:
         """Save the current checkouts for the next startup and for an offline ``check``."""
@@ -107,19 +113,19 @@ class ConfigChangeMonitor:
             self._record(config)
             return False
         previous = previous._replace(usage=self._with_current_checkouts(previous.usage))
-        impact = assess_change(
-            previous.config,
-            config,
-            previous.usage,
-            PreviousServerGroups(),
-            self._node.license_time_s(),
-        )
+        self._log_offline_changes(previous, config)
+        self._record(config, previous)
+        return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
+
+    def _log_offline_changes(self, previous: ConfigSnapshot, config: ConfigSummary) -> None:
+        """Log the edits since the last run, and warn about any that a live reload would reject."""
+        no_other_servers = PreviousServerGroups()
+        wall_s = self._node.license_time_s()
+        impact = assess_change(previous.config, config, previous.usage, no_other_servers, wall_s)
         for change in impact.changes:
             log.info("Changed since the last run: %s", change)
         for problem in impact.problems:
             log.warning("`palserver reread` would have rejected this change: %s", problem)
-        self._record(config, previous)
-        return ([*previous.config.rules], previous.config.terms) != (config.rules, config.terms)
 
     def _with_current_checkouts(self, at_shutdown: ClientUsage) -> ClientUsage:
         """Add the current checkouts to those at shutdown, which may since have been revoked."""
@@ -135,6 +141,10 @@ class ConfigChangeMonitor:
             ClientUsage(),
             self._node.license_time_s(),
         )
+
+    def _remember_listen_address(self, config: ConfigSummary) -> None:
+        """Keep the address from the first configuration, which is the one bound at startup."""
+        self._startup_server_names = self._startup_server_names or config.servers
 
     def _with_actual_listen_address(self, config: ConfigSummary) -> ConfigSummary:
         """Restore a standalone server's startup address, since changing it requires a restart."""

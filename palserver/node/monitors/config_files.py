@@ -58,17 +58,19 @@ class ConfigFileMonitor:
         self._node = node
         self._loader = loader
         self._startup_endpoint = get_listen_endpoint(node.files.server, node.settings.listen)
+        self._active_etcd_settings = node.files.etcd_member
         self._options_tracker = OptionsFileTracker(node.settings.state_dir)
         # The files are read again when their fingerprint changes or a retry is due.
         self._last_fingerprint: object = None
         self._retry_at = NEVER
-        self._active_etcd_settings = node.files.etcd_member
         # The results of the latest read. At startup, the files on disk are the active ones.
         self._listen_error = ""
         self._unapplied_changes = ""
         self._unapplied_since = NEVER
         self._published_alerts: list[Alert] = []
-        self.plan = RereadPlan(node.files, node.files, {}, {})
+        self.plan = RereadPlan(
+            after_reread=node.files, after_restart=node.files, live_changes={}, pending_restart={}
+        )
         self.disk_alerts: list[Alert] = []
         self.disk_config = ConfigSummary.from_files(node.files)
         self._summary_cache: tuple[LoadedFiles, ConfigSummary]
@@ -110,14 +112,11 @@ class ConfigFileMonitor:
         Sets ``plan`` to what a live reload ("reread") and a restart would each apply, and returns
         the files for the reload. Raises PalError if they are unusable.
         """
-        node = self._node
-        self._last_fingerprint = await self._fingerprint()
-        self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
-        self._last_seen_schedule = node.files.schedule
+        await self._reset_change_detection()
         try:
             self.plan, self.disk_config = await asyncio.to_thread(self._load_plan, self._loader)
             files = self.plan.after_reread
-            _reject_topology_change(node.files, files)
+            _reject_topology_change(self._node.files, files)
             self._listen_error = await asyncio.to_thread(self._check_listen_address, self.plan)
         except PalError as error:
             cause = format_public_error(error, self.plan.after_restart.settings)
@@ -130,6 +129,12 @@ class ConfigFileMonitor:
             raise files.load_error
         return files
 
+    async def _reset_change_detection(self) -> None:
+        """Record what is about to be read, so that `poll` waits for a change or the next retry."""
+        self._last_fingerprint = await self._fingerprint()
+        self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
+        self._last_seen_schedule = self._node.files.schedule
+
     def _warn_about_changes(self) -> None:
         """Publish alerts about how the files on disk differ from the active configuration.
 
@@ -137,8 +142,9 @@ class ConfigFileMonitor:
         """
         usage = ClientUsage(assume_all_in_use(self.active_config))
         wall_s = self._node.license_time_s()
+        no_other_servers = PreviousServerGroups()
         impact = assess_change(
-            self.active_config, self.disk_config, usage, PreviousServerGroups(), wall_s
+            self.active_config, self.disk_config, usage, no_other_servers, wall_s
         )
         problems = impact.problems
         if reduced := list_reduced_features(self.active_config, self.disk_config, wall_s):
@@ -148,9 +154,13 @@ class ConfigFileMonitor:
             cause = strip_directories(problems[0], self._node.settings)
             self._publish_alerts([*self.disk_alerts, _unsafe_restart_alert(cause)])
         else:
-            unapplied = ["the files"] if impact.changes else []
-            unapplied.extend(self.plan.live_changes)
-            self._publish_alerts(list(self.disk_alerts), ", ".join(unapplied))
+            unapplied = self._describe_unapplied_changes(files_changed=bool(impact.changes))
+            self._publish_alerts(list(self.disk_alerts), unapplied=unapplied)
+
+    def _describe_unapplied_changes(self, *, files_changed: bool) -> str:
+        """List what a reload would update: the files, and each changed setting by name."""
+        subjects = ["the files"] if files_changed else []
+        return ", ".join([*subjects, *self.plan.live_changes])
 
     async def dry_run(
         self, flags: Sequence[str], loader: FileLoader
@@ -203,10 +213,7 @@ class ConfigFileMonitor:
             if host != current_host:
                 resolve_listen_addresses(plan.after_restart.server, settings.listen)
         except ConfigError as error:
-            if settings.config and settings.listen and "listen" in plan.pending_restart:
-                hint = replace_flags_with_ini_keys(error.advice, settings)
-                advice = f"Correct the listen setting in {settings.config}. {hint}"
-                raise ConfigError(error.message, advice=advice) from error
+            _raise_if_listen_setting_changed(plan, error)
             return f"The server would fail to restart. {error.message} {error.advice}"
         return ""
 
@@ -285,6 +292,18 @@ def _unsafe_restart_alert(cause: str) -> Alert:
         " configuration is still active. Run `palserver reread` for details."
     )
     return Alert(kind="files", text=text)
+
+
+def _raise_if_listen_setting_changed(plan: RereadPlan, error: ConfigError) -> None:
+    """Reject the config file if an edit to its ``listen`` setting caused this address error.
+
+    A bad host in the license file is not fatal, because earlier releases accepted it.
+    """
+    settings = plan.after_restart.settings
+    if settings.config and settings.listen and "listen" in plan.pending_restart:
+        hint = replace_flags_with_ini_keys(error.advice, settings)
+        advice = f"Correct the listen setting in {settings.config}. {hint}"
+        raise ConfigError(error.message, advice=advice) from error
 
 
 def _reject_topology_change(old: LoadedFiles, new: LoadedFiles) -> None:

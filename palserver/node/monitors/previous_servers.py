@@ -111,7 +111,7 @@ class PreviousServerMonitor:
         ``force`` overrides the conflicts with any that are still running.
         """
         history = self._history_with_files(files)
-        if history.lines != self.history.lines:
+        if history.current_servers != self.history.current_servers:
             self._fast_probing_since = clock.elapsed_s()
         warnings: list[str] = []
         if force:
@@ -185,16 +185,21 @@ class PreviousServerMonitor:
         history = self._startup_gate.update(
             local, self.history, self._cached_statuses, clock.elapsed_s()
         )
-        groups = self._startup_gate.previous_servers
-        self._record_running_servers(history, groups.running)
+        previous_servers = self._startup_gate.previous_servers
+        self._record_running_servers(history, previous_servers.running)
         reason = format_blocked_reason(self._startup_gate.blocked_by)
-        texts = [reason] if reason else []
-        if groups.running and not reason:
-            config = ConfigSummary.from_files(node.files)
-            texts = assess_change(None, config, ClientUsage(), groups, clock.wall_s()).warnings
-        node.alerts_by_source["former"] = [Alert(kind="triad", text=text) for text in texts]
+        self._publish_alerts(previous_servers, reason)
         node.set_suspension(reason)
         self.first_probe_done.set()
+
+    def _publish_alerts(self, servers: PreviousServerGroups, suspension_reason: str) -> None:
+        """Report why this server is suspended, or else which replaced servers are still running."""
+        texts = [suspension_reason] if suspension_reason else []
+        if servers.running and not suspension_reason:
+            config = ConfigSummary.from_files(self._node.files)
+            # With no old configuration to compare, the only warnings are those about the servers.
+            texts = assess_change(None, config, ClientUsage(), servers, clock.wall_s()).warnings
+        self._node.alerts_by_source["former"] = [Alert(kind="triad", text=text) for text in texts]
 
     def _record_running_servers(
         self, history: ServerHistory, running: Sequence[ServerStatus]
@@ -225,7 +230,7 @@ class PreviousServerMonitor:
         is_ahead = other.term > master.term or (other.is_master and other.term == master.term)
         # Do this once per run of another standalone server, or the two would leapfrog forever.
         already_done = (
-            len(other.triad) == 1
+            other.is_standalone
             and self._superseded_incarnations.get(other.address) == other.incarnation
         )
         if is_ahead and not already_done:

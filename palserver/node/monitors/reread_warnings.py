@@ -127,30 +127,35 @@ class CheckoutDenialPredictor:
         """
         if self._predicted_denials:
             self._drop_released_checkouts()
-        # Trust on first use: no application can depend on the key of a new or unsigned feature.
-        self._confirm_signers(
-            {name: keys for name, keys in signers.items() if not self._has_confirmed_keys(name)}
-        )
+        self._trust_first_seen_keys(signers)
         alerts = [
             *_denial_alerts(self._predicted_denials, show_holders=False),
             *signer_alerts(self._confirmed_signers, signers),
         ]
         self._node.alerts_by_source["reread"] = alerts
 
-    def _drop_released_checkouts(self) -> None:
-        """Forget the predicted denials of clients that have since released their seats.
+    def _trust_first_seen_keys(self, signers: Signers) -> None:
+        """Accept the keys of features that had none, since no application expects an older key."""
+        self._confirm_signers(
+            {name: keys for name, keys in signers.items() if not self._has_confirmed_keys(name)}
+        )
 
-        Predictions that may be out of date are also queued for another check.
-        """
+    def _drop_released_checkouts(self) -> None:
+        """Stop warning about clients that have since released their seats."""
         denials = self._predicted_denials
         held_ids = {require_grant(seat).id for seat in self._node.held_checkouts()}
-        pool_was_full = any(denial.reason == "seats-taken" for denial in denials.values())
-        may_have_room = pool_was_full and len(held_ids) < self._last_checkout_count
-        # An empty seat table may just be reloading, so its checkouts could reappear.
-        if not held_ids or may_have_room:
-            self._ids_to_recheck.update(denials)
-        self._last_checkout_count = len(held_ids)
+        self._queue_recheck_if_stale(len(held_ids))
         self._predicted_denials = {key: denials[key] for key in denials if key in held_ids}
+
+    def _queue_recheck_if_stale(self, checkout_count: int) -> None:
+        """Schedule a new prediction of who would be denied a seat, if the last may be outdated."""
+        denials = self._predicted_denials
+        pool_was_full = any(denial.reason == "seats-taken" for denial in denials.values())
+        may_have_room = pool_was_full and checkout_count < self._last_checkout_count
+        # An empty seat table may just be reloading, so its checkouts could reappear.
+        if checkout_count == 0 or may_have_room:
+            self._ids_to_recheck.update(denials)
+        self._last_checkout_count = checkout_count
 
     def _has_confirmed_keys(self, feature: str) -> bool:
         return feature in self._confirmed_signers and all(self._confirmed_signers[feature])

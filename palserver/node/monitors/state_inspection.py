@@ -56,18 +56,19 @@ def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> S
     """
     stored = read_server_history(state_dir, partial(_infer_awaited_servers, state_dir, files))
     servers = list_server_identities(files.license.servers, files.server)
-    was_standalone = len(stored.lines) == 1 and not stored.awaited
-    if [*stored.lines] == servers and not was_standalone:
+    was_standalone = stored.is_standalone and not stored.awaited
+    # A "standalone" record needs verifying: an old release may have joined a cluster since.
+    if [*stored.current_servers] == servers and not was_standalone:
         return stored
     cluster_metadata = _read_cluster_metadata(state_dir / SEATS_FILE)
     history = stored.with_current_servers(servers, wall_s)
+    is_record_outdated = was_standalone and bool(cluster_metadata)
     if _left_cluster_while_downgraded(state_dir, stored, servers, cluster_metadata):
-        history = history.with_waits_cleared()
-    elif not stored.lines or (was_standalone and cluster_metadata):
-        # The list is missing, or it says "standalone" although the seat database is a cluster's.
+        history = history.with_waits_cleared()  # The takeover has already happened.
+    elif not stored.current_servers or is_record_outdated:
         history = _add_inferred_servers(history, state_dir, cluster_metadata, wall_s)
         if _cluster_has_run_with_license(cluster_metadata, files):
-            history = history.with_waits_cleared()  # This license has already been in service.
+            history = history.with_waits_cleared()
     if history is stored or not history.former:
         return history
     # Keep the cluster ID, to recognize previous servers that still serve the same seats.
@@ -86,10 +87,11 @@ def _left_cluster_while_downgraded(
     This happens if it left the cluster while downgraded to release 0.5.0, which does not update
     the history. The evidence is a standalone seat database and an unchanged address.
     """
-    was_in_cluster = len(stored.lines) > 1
-    if not was_in_cluster or cluster_metadata or not _read_standalone_cluster_id(state_dir):
+    was_in_cluster = len(stored.current_servers) > 1
+    has_cluster_database = bool(cluster_metadata)
+    if not was_in_cluster or has_cluster_database or not _read_standalone_cluster_id(state_dir):
         return False
-    stored_local_address = stored.lines[0].address
+    stored_local_address = stored.current_servers[0].address
     return [server.address for server in servers] == [stored_local_address]
 
 
@@ -113,14 +115,24 @@ def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHi
         return set()  # The current servers have already taken over the seats.
     if just_replaced := last_active.intersection(stored.former):
         return just_replaced
-    # Nothing to wait for if the saved servers were already active. However, a forced reload marks
-    # them active early, so a standalone server must also have migrated the cluster's database.
-    saved_addresses = {server.address for server in stored.lines}
-    migration_pending = len(stored.lines) == 1 and cluster_metadata
-    if last_active == saved_addresses and not migration_pending:
+    if _is_takeover_complete(stored, last_active, has_cluster_database=bool(cluster_metadata)):
         return set()
-    # Without evidence, wait for all except those that may have their own license.
-    return {*stored.former} - {*stored.only_as_triad}
+    # Without evidence either way, assume that they may still be granting the same seats.
+    return {address for address in stored.former if not stored.may_have_own_license(address)}
+
+
+def _is_takeover_complete(
+    stored: ServerHistory, last_active: set[str], *, has_cluster_database: bool
+) -> bool:
+    """Return whether the current servers have already gone into service in place of the old ones.
+
+    ``last_active`` holds the server addresses from the last configuration that was applied.
+    """
+    # A server that leaves a cluster converts its database before serving. Until then, it has not
+    # taken over, even if a forced reload has applied the new configuration.
+    if stored.is_standalone and has_cluster_database:
+        return False
+    return last_active == {server.address for server in stored.current_servers}
 
 
 def _read_last_active_servers(state_dir: Path) -> set[str]:
@@ -156,7 +168,8 @@ def _add_inferred_servers(
     """
     log = _read_log(state_dir)
     maybe_independent = set[str]()
-    if cluster_metadata:
+    was_cluster_member = bool(cluster_metadata)
+    if was_cluster_member:
         must_stop = _guess_cluster_addresses(state_dir, cluster_metadata, log)
     else:
         # A standalone server may have been moved, so check the last address that it logged.
@@ -219,10 +232,8 @@ def _extract_hosts_and_ports(cluster_metadata: dict[str, Any]) -> tuple[set[str]
     ports = set[int]()
     with suppress(*_READ_ERRORS):
         for server in cluster_metadata["servers"]:
-            # Each entry is port@hostid, or port@host if the servers share a hardware ID.
-            port, _, machine = unquote(server.rstrip("+")).partition("@")
-            ports.add(int(port))
-            host = machine.removeprefix("hostname=")
+            port, host = _parse_server_id(server)
+            ports.add(port)
             if not _match_hostid(host):  # Skip hardware IDs, such as MAC addresses.
                 hosts.add(host)
         # The cluster has three servers, so its last three masters are likely to be members.
@@ -232,6 +243,12 @@ def _extract_hosts_and_ports(cluster_metadata: dict[str, Any]) -> tuple[set[str]
         )
         hosts.update(name.partition("@")[2] for name, _ in masters[-3:])
     return hosts, ports
+
+
+def _parse_server_id(server_id: str) -> tuple[int, str]:
+    """Split an ID from `list_server_ids` into its port and its host name or hardware ID."""
+    port, _, machine = unquote(server_id.rstrip("+")).partition("@")
+    return int(port), machine.removeprefix("hostname=")
 
 
 def _read_cluster_metadata(path: Path) -> dict[str, Any]:
