@@ -80,7 +80,7 @@ def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str
         return send_command(state_dir, "check", flags=run.arguments_to_flags(forwarded))
     except ConfigError as error:
         if not _is_new_license_path(arguments, active_licenses):
-            advice = f"This check ran with the permissions of the server using {state_dir}."
+            advice = f"This check used the running server's account (state directory: {state_dir})."
             raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
         # Let administrators check a new license in, say, their home directory before copying it.
         result = _check_locally(arguments, state_dir)

@@ -201,9 +201,9 @@ def open_listeners(
 
 def _describe_port_conflict(address: str, port: int) -> Alert:
     text = (
-        f"Port {port} is also used by another server, whose clients would reach this one when"
-        f" they connect to {address}. Change the port of either server, both on its"
-        " SERVER line and in its clients' SERVERNAME."
+        f"Port {port} is also used by another server. Clients that connect to {address} will"
+        " reach this server instead. Move one of the two to a different port, and update its SERVER"
+        " line and its clients' SERVERNAME."
     )
     return Alert(kind="listen", text=text)
 

@@ -41,12 +41,12 @@ MAX_PLAUSIBLE_TERM = 2 * MAX_CLOCK_TERM
 """The highest term that a server derives from its clock, plus ample room for later terms."""
 
 
-@dataclass
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _ProbeResults:
     """The results of one round of probes, by server ID. They take effect when it completes."""
 
     serving_standalone: dict[str, str] = field(default_factory=dict)  # Values are port@host.
-    blocked_standalone: set[str] = field(default_factory=set)
+    suspended_standalone: set[str] = field(default_factory=set)
     unrelated: set[str] = field(default_factory=set)
 
 
@@ -99,7 +99,7 @@ class MissingServerProber:
                     for port in ports:
                         group.create_task(probe_with_timeout(server, line, port))
         self.serving_standalone = set(results.serving_standalone)
-        self.suspended_standalone = results.blocked_standalone
+        self.suspended_standalone = results.suspended_standalone
         self.unrelated = results.unrelated
         self.standalone_tracker.update(results.serving_standalone, clock.elapsed_s())
         self.has_probed = True
@@ -116,7 +116,7 @@ class MissingServerProber:
         if is_in_triad:
             self.standalone_tracker.discard(server)
         elif _is_suspended_standalone(status):
-            results.blocked_standalone.add(server)
+            results.suspended_standalone.add(server)
         elif await self._has_same_features(url):
             # The response is unauthenticated, so sanitize its text and ignore implausible terms.
             results.serving_standalone[server] = escape_unprintable(status["node"], limit=300)
