@@ -18,19 +18,19 @@ from palclient.platforms.loops import new_server_loop
 from palclient.platforms.ownership import explain_unwritable
 from palserver import clock
 from palserver.config.etcd_mode import save_etcd_mode
-from palserver.config.files.loader import LoadedFiles, fill_derived_settings, load_files
+from palserver.config.files.loader import LoadedConfigFiles, fill_derived_settings, load_files
 from palserver.config.host import address_monitor, machine
 from palserver.config.host.license_lock import LicenseLock
 from palserver.config.message_context import replace_flags_with_ini_keys, reword_errors
 from palserver.config.settings import Settings
-from palserver.config.split_brain.server_history import ServerHistory
+from palserver.config.split_brain.server_history import MembershipHistory
 from palserver.model.addresses import format_server_name, is_loopback
 from palserver.model.alerts import Alert
 from palserver.model.matched_text import LOG_LISTENING
 from palserver.node.admin_commands import AdminCommandHandler
 from palserver.node.audit import with_audit_log
 from palserver.node.monitors.state_inspection import load_server_history
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler, accept_commands
 from palserver.state_dir.debug_log import DebugLog
 from palserver.state_dir.directory import lock_state_dir
@@ -162,7 +162,7 @@ class LicenseServer:
 
     async def _serve(
         self,
-        node: ServerNode,
+        node: LicenseServerNode,
         web: WebServer,
         admin: AdminCommandHandler,
         sockets: Sequence[socket.socket],
@@ -221,7 +221,7 @@ async def _execute_local_command(
     return await execute(command, arguments)
 
 
-def load_server_files(settings: Settings, running: ServerLine | None = None) -> LoadedFiles:
+def load_server_files(settings: Settings, running: ServerLine | None = None) -> LoadedConfigFiles:
     """Load the configuration files, including a triad's etcd files. Blocks. Raises ConfigError."""
     files = load_files(settings, running)
     if not files.license.is_triad:
@@ -233,14 +233,14 @@ def load_server_files(settings: Settings, running: ServerLine | None = None) -> 
 
 def _create_node(
     settings: Settings,
-    files: LoadedFiles,
+    files: LoadedConfigFiles,
     debug_log: DebugLog,
     lock: LicenseLock,
     port: int,
     *,
-    server_history: ServerHistory | None = None,
+    server_history: MembershipHistory | None = None,
     managed_etcd: EtcdSupervisor | None = None,
-) -> tuple[ServerNode, AdminCommandHandler]:
+) -> tuple[LicenseServerNode, AdminCommandHandler]:
     """Create the node and its admin handler, backed by SQLite if standalone or etcd otherwise."""
     server_history = server_history or load_server_history(
         settings.state_dir, files, clock.wall_s()
@@ -248,13 +248,13 @@ def _create_node(
     if not files.license.is_triad and server_history.former:
         # The previous license's servers may still be running, so defer migrating the seats.
         store = LazySqliteStore(settings.state_dir, server_history.cluster, migrate_to_standalone)
-        standalone = ServerNode(settings, files, store, debug_log, port=port)
+        standalone = LicenseServerNode(settings, files, store, debug_log, port=port)
         admin = AdminCommandHandler(standalone, lock, server_history)
         store.get_highest_seen_term = lambda: admin.previous_servers.history.term
         return standalone, admin
     if not files.license.is_triad:
         migrate_to_standalone(settings.state_dir)
-        standalone = ServerNode(
+        standalone = LicenseServerNode(
             settings, files, SqliteStore(settings.state_dir), debug_log, port=port
         )
         return standalone, AdminCommandHandler(standalone, lock, server_history)
@@ -270,7 +270,7 @@ def _create_node(
 
 
 async def _listen_on_new_addresses(
-    node: ServerNode, web: WebServer, sockets: Sequence[socket.socket]
+    node: LicenseServerNode, web: WebServer, sockets: Sequence[socket.socket]
 ) -> None:
     """Listen on addresses that appear after startup, such as when the network comes up late."""
     server = node.files.server
@@ -285,7 +285,7 @@ async def _listen_on_new_addresses(
         web.add_listener(sock)
 
 
-def _log_startup(node: ServerNode, sockets: Sequence[socket.socket]) -> None:
+def _log_startup(node: LicenseServerNode, sockets: Sequence[socket.socket]) -> None:
     """Log the listening addresses, with a hint if they are all loopback addresses."""
     addresses = [sock.getsockname()[:2] for sock in sockets]
     log.info(

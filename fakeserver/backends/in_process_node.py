@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from fakeserver.backends.loop_scheduler import LoopScheduler, OneShotEvent, ScheduledLoop
+from fakeserver.backends.loop_scheduler import LoopScheduler, OneShotEvent, ScheduledEventLoop
 from fakeserver.backends.subprocess_node import (
     COMMAND_TIMEOUT_S,
     SIGNAL_TIMEOUT_S,
@@ -194,7 +194,7 @@ class InProcessNodeRunner:
         self.is_killed = False
         self.commands: NodeCommandHandler | None = None  # None until the node has started.
         self.exit_message = ""
-        self.scheduled_loop = ScheduledLoop(self._run, self._on_exit)
+        self.scheduled_loop = ScheduledEventLoop(self._run, self._on_exit)
         self._settings = settings
         self._listener = listener
         self._faults = faults

@@ -117,7 +117,7 @@ class SingleStepEventLoop(asyncio.SelectorEventLoop):
         return self.step_selector.idle_s
 
 
-class ScheduledLoop:
+class ScheduledEventLoop:
     """An event loop that a ``LoopScheduler`` steps until ``main`` finishes, and then closes."""
 
     def __init__(
@@ -171,7 +171,7 @@ class LoopScheduler:
 
     def __init__(self) -> None:
         self._callbacks: deque[Callable[[], object]] = deque()
-        self._loops: list[ScheduledLoop] = []
+        self._loops: list[ScheduledEventLoop] = []
         self._is_closing = self.is_closed = False
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._wake_reader.setblocking(False)
@@ -183,7 +183,7 @@ class LoopScheduler:
         """Start the thread."""
         self._thread.start()
 
-    def add(self, scheduled: ScheduledLoop) -> None:
+    def add(self, scheduled: ScheduledEventLoop) -> None:
         """Add a loop. Call ``wake`` next."""
         self.enqueue(lambda: self._loops.append(scheduled))
 
@@ -260,8 +260,8 @@ class LoopScheduler:
                 log.exception("a queued callback failed")
 
     def _wait_for_io(
-        self, loops: Iterable[ScheduledLoop], timeout_s: float | None
-    ) -> set[ScheduledLoop]:
+        self, loops: Iterable[ScheduledEventLoop], timeout_s: float | None
+    ) -> set[ScheduledEventLoop]:
         """Block until a loop has I/O or the thread is woken. Return the loops that have I/O."""
         registrations = [
             (descriptor, events, scheduled)
@@ -278,7 +278,7 @@ class LoopScheduler:
                 self._wake_reader.recv(4096)
         return ready
 
-    def _create_selector(self, registrations: list[tuple[int, int, ScheduledLoop]]) -> None:
+    def _create_selector(self, registrations: list[tuple[int, int, ScheduledEventLoop]]) -> None:
         self._registrations = registrations
         self._selector = WaitSelector()
         self._selector.register(self._wake_reader, selectors.EVENT_READ)

@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 
 class NodeDriverProtocol(Protocol):
-    """The part of a ``NodeDriver`` that faults use."""
+    """The part of a ``StateMachineDriver`` that faults use."""
 
     filter: PeerFilter
     failpoint: tuple[str, FailpointMatcher] | None

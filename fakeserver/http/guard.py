@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 
 from palclient.text.lexical import normalize_host
 from palserver.wire.codec import Headers, Refused, Reply
-from palserver.wire.guard import RequestGuard, ResponseSigner
+from palserver.wire.guard import RequestAuthorizer, ResponseSigner
 
 SECRET_HEADER = b"triad-secret"
 MAX_PEER_MESSAGE_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeRequestGuard(RequestGuard):
+class NodeRequestAuthorizer(RequestAuthorizer):
     """A request guard that also authenticates peers.
 
     Attributes:

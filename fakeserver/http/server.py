@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestGuard
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestAuthorizer
 from fakeserver.http.listener import ConnectionListener
 from fakeserver.http.messages import H11Exchange, HttpRequest
 from fakeserver.model import peer_messages
@@ -42,7 +42,7 @@ Cancel = Callable[[], object]
 
 
 class RequestHandler(Protocol):
-    """Handles decoded requests: a `NodeDriver`, or a wrapper that injects faults."""
+    """Handles decoded requests: a `StateMachineDriver`, or a wrapper that injects faults."""
 
     def submit(self, call: ClientCall, respond: Respond) -> Cancel | None:
         """Submit a client's request. ``respond`` is called once, possibly before this returns.
@@ -240,7 +240,7 @@ class HttpServer:
     def __init__(
         self,
         endpoint: RequestHandler,
-        guard: NodeRequestGuard = NodeRequestGuard(),  # noqa: B008 - a frozen value
+        guard: NodeRequestAuthorizer = NodeRequestAuthorizer(),  # noqa: B008 - a frozen value
         tls: ssl.SSLContext | None = None,
     ) -> None:
         """Create a server that passes the requests admitted by ``guard`` to ``endpoint``."""

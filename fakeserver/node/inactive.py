@@ -10,7 +10,7 @@ from palserver.model.requests import ClientCall, Status
 from palserver.model.timing import NEVER
 
 
-class InactiveNode:
+class OutOfServiceResponder:
     """Reports the node's last ``status`` without a quorum, and rejects all other requests.
 
     Clients receive ``reason``, and are told to retry after ``retry_s`` seconds.

@@ -8,7 +8,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from fakeserver.faults.behavior import Signing, Tls
-from fakeserver.http.guard import NodeRequestGuard, create_signer
+from fakeserver.http.guard import NodeRequestAuthorizer, create_signer
 from fakeserver.model.config import NodeSettings
 from fakeserver.model.errors import FakeTriadError
 from palclient.errors import ConfigError
@@ -26,7 +26,7 @@ def fault_credential_path(settings: NodeSettings, override: Signing | Tls) -> Pa
     return Path(f"{settings.folder}-{sha256(repr(override).encode()).hexdigest()[:16]}")
 
 
-def build_guard(settings: NodeSettings, signing: Signing | None = None) -> NodeRequestGuard:
+def build_guard(settings: NodeSettings, signing: Signing | None = None) -> NodeRequestAuthorizer:
     """Build the guard that authenticates a node's requests and signs its responses.
 
     Fault injection passes ``signing`` to produce invalid signatures.
@@ -40,7 +40,7 @@ def build_guard(settings: NodeSettings, signing: Signing | None = None) -> NodeR
     key_hashes = (
         [hash_access_key(credentials.access_key.encode())] if credentials.access_key else []
     )
-    return NodeRequestGuard(
+    return NodeRequestAuthorizer(
         secret=credentials.secret,
         peers=mtls_hosts,
         names=allowed_hosts,

@@ -17,7 +17,7 @@ from fakeserver.faults.catalog import from_json
 from fakeserver.faults.injector import FaultInjector
 from fakeserver.http.server import HttpServer
 from fakeserver.runtime.authentication import build_guard, create_server_tls_context
-from fakeserver.runtime.node_runtime import NodeRuntime
+from fakeserver.runtime.node_runtime import NodeLifecycleManager
 from palserver.model.requests import Usage
 from palserver.wire import codec
 
@@ -27,7 +27,7 @@ STOP_COMMAND = "stop"
 class NodeCommandHandler:
     """Executes commands for one node, one at a time, on the node's event loop."""
 
-    def __init__(self, server: HttpServer, runtime: NodeRuntime) -> None:
+    def __init__(self, server: HttpServer, runtime: NodeLifecycleManager) -> None:
         """Set up command handling and fault injection for a running node."""
         self._runtime = runtime
         self._server = server

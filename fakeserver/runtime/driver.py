@@ -52,7 +52,7 @@ log = logging.getLogger("fakeserver")
 
 
 class StateMachine(Protocol):
-    """The logic that a `NodeDriver` runs: a `NodeStateMachine` or a stand-in."""
+    """The logic that a `StateMachineDriver` runs: a `NodeStateMachine` or a stand-in."""
 
     wake_at: float
 
@@ -68,7 +68,7 @@ class NodeExitStatus:
     exit_code: int
 
 
-class NodeDriver:
+class StateMachineDriver:
     """Feeds events to a node and executes its effects. Use it from one event loop only.
 
     Attributes:

@@ -12,11 +12,11 @@ from pathlib import Path
 from fakeserver.model import events
 from fakeserver.model.config import NodeSettings
 from fakeserver.model.errors import EXIT_REJECTED
-from fakeserver.node.inactive import InactiveNode
+from fakeserver.node.inactive import OutOfServiceResponder
 from fakeserver.node.node import NodeStateMachine
 from fakeserver.runtime.authentication import create_peer_tls_context
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.driver import NodeDriver
+from fakeserver.runtime.driver import StateMachineDriver
 from fakeserver.runtime.journal import NodeLogWriter
 from fakeserver.runtime.license_source import read_license, read_options
 from fakeserver.runtime.state_lines import InvalidStateError
@@ -28,7 +28,7 @@ from palserver.wire import codec
 DISK_CHECK_INTERVAL_S = 0.5  # How often to retry after the disk has filled up.
 
 
-class NodeRuntime:
+class NodeLifecycleManager:
     """Owns a node's resources, and replaces its state machine after a reset or a full disk."""
 
     def __init__(self, settings: NodeSettings, disk: NodeStorage) -> None:
@@ -48,7 +48,7 @@ class NodeRuntime:
         self._log_writer = NodeLogWriter(Path(settings.folder), daemon=self._license.daemon)
         peers = dict(zip(Role, settings.triad, strict=True))
         del peers[Role(settings.role)]
-        self.driver = NodeDriver(
+        self.driver = StateMachineDriver(
             self.node,
             disk=disk,
             log_writer=self._log_writer,
@@ -70,7 +70,7 @@ class NodeRuntime:
         # Report the persisted term, because the one in memory may not have been written.
         status = self._read_status() | {"term": self.disk.term}
         self.driver.replace_node(
-            InactiveNode(status, reason, retry_s=self.settings.heartbeat_s), error
+            OutOfServiceResponder(status, reason, retry_s=self.settings.heartbeat_s), error
         )
 
     def restart(self, term: int, *, vote_delay_s: float) -> None:

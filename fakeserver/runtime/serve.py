@@ -16,8 +16,8 @@ from fakeserver.model.errors import EXIT_REJECTED
 from fakeserver.model.events import Tick
 from fakeserver.runtime.authentication import build_guard, create_server_tls_context
 from fakeserver.runtime.commands import NodeCommandHandler
-from fakeserver.runtime.driver import NodeDriver, NodeExitStatus
-from fakeserver.runtime.node_runtime import NodeRuntime
+from fakeserver.runtime.driver import NodeExitStatus, StateMachineDriver
+from fakeserver.runtime.node_runtime import NodeLifecycleManager
 from fakeserver.runtime.signals import on_termination
 from fakeserver.runtime.state_lines import InvalidStateError
 from fakeserver.runtime.storage import open_storage
@@ -45,7 +45,7 @@ async def run(
     """
     disk = open_storage(settings)
     try:
-        runtime = NodeRuntime(settings, disk)
+        runtime = NodeLifecycleManager(settings, disk)
     except (InvalidStateError, LicenseFileError) as error:
         disk.close()
         listener.close()
@@ -68,7 +68,7 @@ async def run(
 
 
 async def serve(
-    driver: NodeDriver,
+    driver: StateMachineDriver,
     listener: socket.socket,
     *,
     on_ready: Callable[[], None],

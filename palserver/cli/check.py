@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from palserver.config.changes.comparison import ConfigSummary
     from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ChangeImpact
-    from palserver.config.files.loader import LoadedFiles
+    from palserver.config.files.loader import LoadedConfigFiles
     from palserver.config.settings import Settings
 
 SUMMARY = (
@@ -161,7 +161,9 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
     return build_config_report(files, impact, alerts)
 
 
-def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpact, list[Alert]]:
+def _assess_startup(
+    files: LoadedConfigFiles, settings: Settings
+) -> tuple[ChangeImpact, list[Alert]]:
     """Predict the impact and alerts of starting a stopped server with these files.
 
     The files are compared with the configuration that the server last ran with, if any.
@@ -182,7 +184,7 @@ def _assess_startup(files: LoadedFiles, settings: Settings) -> tuple[ChangeImpac
 def _compare_with_last_run(
     history: ConfigHistory,
     new_config: ConfigSummary,
-    files: LoadedFiles,
+    files: LoadedConfigFiles,
     state_dir: Path,
     now_s: float,
 ) -> ChangeImpact:
@@ -203,7 +205,7 @@ def _compare_with_last_run(
     return impact
 
 
-def _detect_split_brain(files: LoadedFiles, state_dir: Path) -> str:
+def _detect_split_brain(files: LoadedConfigFiles, state_dir: Path) -> str:
     """Probe the license's other servers for one that is serving the same seats standalone.
 
     The cluster would elect no master while such a server runs. Returns a message explaining the

@@ -22,7 +22,7 @@ from palserver.install.program import InstalledService
 from palserver.state_dir.directory import SERVICE_STATE_DIR
 
 if TYPE_CHECKING:
-    from palserver.config.files.loader import LoadedFiles
+    from palserver.config.files.loader import LoadedConfigFiles
 
 SUMMARY = "print or install a service that runs `palserver run` with these flags"
 
@@ -138,7 +138,7 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
 
 
 def _prepare_account(
-    name: str, user: str, files: LoadedFiles, installed: InstalledService | None
+    name: str, user: str, files: LoadedConfigFiles, installed: InstalledService | None
 ) -> None:
     """Create the service account and give it access to the server's files.
 
@@ -162,7 +162,7 @@ def _prepare_account(
     _check_permissions(user, [Path(sys.executable), *required], files.settings.state_dir)
 
 
-def _list_required_paths(files: LoadedFiles) -> list[Path]:
+def _list_required_paths(files: LoadedConfigFiles) -> list[Path]:
     """Return the files that the server must be able to read in order to start."""
     paths = [*map(Path, (*files.license_paths, *files.implicit_paths)), *files.settings.paths()]
     if files.license.is_triad:

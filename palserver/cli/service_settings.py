@@ -16,7 +16,7 @@ from palserver import clock
 from palserver.cli import run
 from palserver.config.files.access_keys import read_access_keys
 from palserver.config.files.license_sources import read_unvalidated_license
-from palserver.config.files.loader import LoadedFiles, fill_derived_settings
+from palserver.config.files.loader import LoadedConfigFiles, fill_derived_settings
 from palserver.config.host import machine
 from palserver.config.message_context import replace_flags_with_ini_keys, reword_errors
 from palserver.config.settings import Settings, format_setting
@@ -31,7 +31,7 @@ def warn(text: str) -> None:
     print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
 
 
-def print_config_warnings(files: LoadedFiles) -> None:
+def print_config_warnings(files: LoadedConfigFiles) -> None:
     """Print the configuration warnings that the new service will report."""
     for warning in files.settings.override_warnings:
         warn(warning)
@@ -139,7 +139,7 @@ def _needs_explicit_etcd_path(etcd_path: Path, licenses: Sequence[Path]) -> bool
     return True
 
 
-def describe_requirements(files: LoadedFiles) -> Iterator[str]:
+def describe_requirements(files: LoadedConfigFiles) -> Iterator[str]:
     """Yield post-install instructions: the firewall ports to open, and the peers to start."""
     settings = files.settings
     _, port = machine.get_listen_endpoint(files.server, settings.listen)
@@ -200,7 +200,7 @@ def _find_dropped_values(name: str, old: Any, new: Any) -> Iterator[Any]:
             yield value
 
 
-def validate_startup(old: Settings | None, new: Settings) -> LoadedFiles:
+def validate_startup(old: Settings | None, new: Settings) -> LoadedConfigFiles:
     """Check that the new service could load its files and bind its address, before installing it.
 
     Returns the loaded files, or raises ConfigError. Without this check, a Windows service would

@@ -28,7 +28,7 @@ from palserver.console.login import (
 from palserver.console.overview import OverviewPage
 from palserver.console.page_request import CONSOLE_DIR, ConsoleRequest, build_url
 from palserver.events.event import AuditEvent
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.state_dir.password import PasswordHash, read_password, read_password_or_default
 from palserver.wire.codec import Refused, body_too_large_error
@@ -71,7 +71,7 @@ def is_console_request(scope: Scope) -> bool:
 class ConsoleApp:
     """The ASGI application for the web console."""
 
-    def __init__(self, node: ServerNode, execute: CommandHandler) -> None:
+    def __init__(self, node: LicenseServerNode, execute: CommandHandler) -> None:
         """Set up the login state and the routing tables. Protected routes require a session."""
         self._node = node
         self._run_command = execute
@@ -269,7 +269,7 @@ def _is_secure_connection(http: Request) -> bool:
     return has_tls(http) or is_local_request(http)
 
 
-def _cookie_name(http: Request, node: ServerNode) -> str:
+def _cookie_name(http: Request, node: LicenseServerNode) -> str:
     """Return a session cookie name that is unique to this server and the port in the URL."""
     # Browsers share cookies across a host's ports. Those may lead to different servers, which
     # can even have the same name and port if they are reached through tunnels.

@@ -18,7 +18,7 @@ from palserver.licensing.tracking.removal import REMOVED_POOL
 from palserver.licensing.tracking.sharing import get_feature, is_group_member
 from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import SeatGrant, SeatRecord, require_grant
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 
 BATCH_SIZE = 250
 """Rows to build before yielding to the event loop: about a millisecond of work."""
@@ -122,7 +122,7 @@ class FeatureCheckoutList:
 class CheckoutListCache:
     """Caches the rows built from the master's seat table, or from a standby's replica."""
 
-    def __init__(self, node: ServerNode) -> None:
+    def __init__(self, node: LicenseServerNode) -> None:
         self._node = node
         self._lock = asyncio.Lock()
         self._by_feature: Mapping[str, FeatureCheckoutList] = {}

@@ -24,7 +24,7 @@ from palserver.model.license_lines import (
 from palserver.model.problems import format_utc
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 
 MAX_TILES = 200
 """The number of small feature tiles that fit on a desktop screen."""
@@ -58,7 +58,7 @@ def _can_view_usage(request: ConsoleRequest) -> bool:
 class OverviewPage:
     """The home page. Anonymous visitors see only what ``/v1/status`` and ``/v1/usage`` allow."""
 
-    def __init__(self, node: ServerNode) -> None:
+    def __init__(self, node: LicenseServerNode) -> None:
         self._node = node
         self._checkouts = CheckoutListCache(node)
 
@@ -118,7 +118,7 @@ def _demand_sort_key(feature: Mapping[str, Any]) -> tuple[bool, float]:
     return bool(feature["queued"]), feature["in_use"] / max(feature["total"], 1)
 
 
-def _build_status_context(node: ServerNode) -> dict[str, Any]:
+def _build_status_context(node: LicenseServerNode) -> dict[str, Any]:
     """Build the template variables for cluster health, servers, warnings and any outage's cause."""
     servers = list(_describe_servers(node, node.health_by_server()))
     warnings = _group_warnings(servers)
@@ -130,7 +130,7 @@ def _build_status_context(node: ServerNode) -> dict[str, Any]:
     return {"health": health, "cause": cause, "servers": servers, "warnings": warnings}
 
 
-def _get_cluster_health(node: ServerNode, servers: Sequence[Mapping[str, Any]]) -> str:
+def _get_cluster_health(node: LicenseServerNode, servers: Sequence[Mapping[str, Any]]) -> str:
     """Return the master's health state, or this server's if there is no master."""
     master = next((server for server in servers if server["state"] == "master"), None)
     if master:
@@ -138,7 +138,7 @@ def _get_cluster_health(node: ServerNode, servers: Sequence[Mapping[str, Any]]) 
     return "waiting" if _is_blocked_by_split_brain(node) else node.health()
 
 
-def _is_blocked_by_split_brain(node: ServerNode) -> bool:
+def _is_blocked_by_split_brain(node: LicenseServerNode) -> bool:
     """Return whether this server is suspended because another one serves the same seats."""
     return bool(
         node.suspension_reason or (node.state() == "electing" and node.store.view().yields_to)
@@ -158,7 +158,7 @@ def _group_warnings(servers: Sequence[Mapping[str, Any]]) -> dict[str, str]:
 
 
 def _describe_servers(
-    node: ServerNode, health_by_server: Mapping[str, ServerHealth]
+    node: LicenseServerNode, health_by_server: Mapping[str, ServerHealth]
 ) -> Iterator[dict[str, Any]]:
     """Yield the data for each server's status card, as seen from this server."""
     view = node.store.view()
@@ -218,7 +218,7 @@ def _search_features(
             }
 
 
-def _summarize_licensed_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
+def _summarize_licensed_pools(node: LicenseServerNode) -> dict[str, dict[str, Any]]:
     """Compute each feature's seat total from the local license, for use on a standby server.
 
     Only the master has live totals and reservations, so a standby adds up the license file's lines.
@@ -236,7 +236,7 @@ def _summarize_licensed_pools(node: ServerNode) -> dict[str, dict[str, Any]]:
     return pools
 
 
-def _build_license_rows(node: ServerNode, *, is_admin: bool) -> list[dict[str, Any]]:
+def _build_license_rows(node: LicenseServerNode, *, is_admin: bool) -> list[dict[str, Any]]:
     """Build the rows of the license table, sorted by expiration date.
 
     Administrators see one row per line of the license file. Others see one total per feature,

@@ -17,7 +17,7 @@ from starlette.responses import HTMLResponse, Response
 from palclient.text.excerpt import escape_unprintable
 from palserver import clock
 from palserver.events.event import format_local_time
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 
 CONSOLE_DIR = Path(__file__).parent
@@ -74,7 +74,7 @@ class ConsoleRequest:
         session_token: Empty unless the visitor is logged in.
     """
 
-    node: ServerNode
+    node: LicenseServerNode
     run_command: CommandHandler
     http: Request
     fields: Mapping[str, str]

@@ -1,6 +1,6 @@
 """The running server, which processes requests in order, commits in batches, then responds.
 
-    request -> ServerNode -> MasterRequestProcessor
+    request -> LicenseServerNode -> MasterRequestProcessor
                    |            1. LicenseRequestDispatcher decides, using the in-memory seat table
                    |            2. SeatStore.write commits a batch of decisions
                    |            3. responses are sent, if this server is still master
@@ -18,6 +18,7 @@ uninterrupted period as master. `palserver.triad` explains why no seat is ever g
     plaintext_clients.py  the ``--allow-plain`` warning
     monitors/             warnings about configuration changes and previous servers
 
-An `Alert` is a warning that lasts as long as its cause. `ServerNode.alerts` collects them for the
-status response, the log and the console. Other code adds its own to `ServerNode.alerts_by_source`.
+An `Alert` is a warning that lasts as long as its cause. `LicenseServerNode.alerts` collects them
+for the status response, the log and the console. Other code adds its own to
+`LicenseServerNode.alerts_by_source`.
 """

@@ -20,11 +20,11 @@ from palserver.config.changes.comparison import (
 from palserver.config.changes.impact import ChangeImpact, ClientUsage, assess_change
 from palserver.config.changes.reread_plan import FileLoader, RereadPlan
 from palserver.config.files.access_keys import check_access_key_exposure
-from palserver.config.files.loader import LoadedFiles, load_files
+from palserver.config.files.loader import LoadedConfigFiles, load_files
 from palserver.config.host.license_lock import LicenseLock
 from palserver.config.host.machine import check_listen_after_restart, resolve_listen_addresses
 from palserver.config.message_context import replace_flags_with_ini_keys, reword_errors
-from palserver.config.split_brain.server_history import ServerHistory
+from palserver.config.split_brain.server_history import MembershipHistory
 from palserver.events.event import EventQuery
 from palserver.licensing.checks.address_families import address_family_alerts
 from palserver.licensing.checks.dry_run import PredictedDenial
@@ -36,7 +36,7 @@ from palserver.node.monitors.change_warnings import ConfigChangeMonitor
 from palserver.node.monitors.config_files import ConfigFileMonitor
 from palserver.node.monitors.previous_servers import PreviousServerMonitor
 from palserver.node.monitors.reread_warnings import CheckoutDenialPredictor
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.directory import check_state_dir_writable
 from palserver.state_dir.password import (
     PasswordHash,
@@ -58,9 +58,9 @@ class AdminCommandHandler:
 
     def __init__(
         self,
-        node: ServerNode,
+        node: LicenseServerNode,
         license_lock: LicenseLock,
-        server_history: ServerHistory,
+        server_history: MembershipHistory,
         load: FileLoader = load_files,
     ) -> None:
         """Set up admin commands for ``node``, and the monitors that warn about config changes."""
@@ -112,11 +112,11 @@ class AdminCommandHandler:
     async def sync_server_keys(self) -> None:
         """Keep etcd's trusted keys in sync with the license until canceled. Triad only."""
 
-    async def _compare_server_keys(self, files: LoadedFiles) -> ConfigComparison:  # noqa: ARG002
+    async def _compare_server_keys(self, files: LoadedConfigFiles) -> ConfigComparison:  # noqa: ARG002
         """Report how the server keys in new files would affect etcd. Triad only."""
         return ConfigComparison([], [])
 
-    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:  # noqa: ARG002
+    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedConfigFiles) -> ChangeImpact:  # noqa: ARG002
         """Add the reason, if any, why new files would prevent an election. Triad only."""
         return impact
 
@@ -212,7 +212,7 @@ class AdminCommandHandler:
         )
 
     async def _build_preview(
-        self, files: LoadedFiles, impact: ChangeImpact, denied: Mapping[str, PredictedDenial]
+        self, files: LoadedConfigFiles, impact: ChangeImpact, denied: Mapping[str, PredictedDenial]
     ) -> Mapping[str, object]:
         """Build the report for a dry run of a reload, with all the warnings it would cause."""
         node = self._node
@@ -265,7 +265,7 @@ class AdminCommandHandler:
             *restart_alerts,
         ]
 
-    async def _check_network(self, files: LoadedFiles) -> list[Alert]:
+    async def _check_network(self, files: LoadedConfigFiles) -> list[Alert]:
         """Warn about the addresses that the server would listen on after a restart.
 
         This includes access rules that cover only IPv4 or IPv6 when clients could use the other.
@@ -361,7 +361,7 @@ class AdminCommandHandler:
         return {"rows": [], "missing": missing}
 
 
-def _log_reread(files: LoadedFiles, impact: ChangeImpact, *, force: bool) -> None:
+def _log_reread(files: LoadedConfigFiles, impact: ChangeImpact, *, force: bool) -> None:
     """Log what a reload changed, and which problems and warnings ``--force`` overrode."""
     log.info("Reread %s", ", ".join(files.license_paths))
     for change in impact.changes:
@@ -397,7 +397,7 @@ def _describe_setting_changes(plan: RereadPlan) -> list[str]:
 
 
 def build_config_report(
-    files: LoadedFiles,
+    files: LoadedConfigFiles,
     impact: ChangeImpact,
     alerts: Iterable[Alert],
     needs_restart: Mapping[str, str] | None = None,

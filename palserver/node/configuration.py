@@ -1,4 +1,4 @@
-"""Build a server's `NodeConfig` and `RequestGuard` from its settings and files."""
+"""Build a server's `NodeConfig` and `RequestAuthorizer` from its settings and files."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from dataclasses import replace
 
 from palclient import __version__
 from palclient.text.lexical import normalize_host
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.machine import get_server_host
 from palserver.config.settings import DEFAULT_TTL_S, Settings
 from palserver.licensing.rules.pool_lines import features_with_ignored_lines
 from palserver.model.addresses import format_server_name
 from palserver.model.clock_trust import ClockJumpMonitor
 from palserver.model.node_config import NodeConfig
-from palserver.wire.guard import RequestGuard
+from palserver.wire.guard import RequestAuthorizer
 
 
 def with_clock_state(config: NodeConfig, monitor: ClockJumpMonitor) -> NodeConfig:
@@ -26,7 +26,7 @@ def with_clock_state(config: NodeConfig, monitor: ClockJumpMonitor) -> NodeConfi
     return replace(config, wall_epoch_s=epoch_s, clock_ahead_s=epoch_s - monitor.safe_epoch_s)
 
 
-def build_node_config(settings: Settings, files: LoadedFiles) -> NodeConfig:
+def build_node_config(settings: Settings, files: LoadedConfigFiles) -> NodeConfig:
     """Build the license service's configuration from the settings and loaded files.
 
     The clock offsets are added separately by `with_clock_state`.
@@ -49,8 +49,8 @@ def build_node_config(settings: Settings, files: LoadedFiles) -> NodeConfig:
     )
 
 
-def build_request_guard(settings: Settings, files: LoadedFiles) -> RequestGuard:
+def build_request_guard(settings: Settings, files: LoadedConfigFiles) -> RequestAuthorizer:
     """Build the guard that authorizes requests and signs responses."""
     hosts = (socket.gethostname(), *settings.alias, *map(get_server_host, files.license.servers))
     names = frozenset(map(normalize_host, hosts))
-    return RequestGuard(names=names, signer=files.signer, access_keys=files.access_keys)
+    return RequestAuthorizer(names=names, signer=files.signer, access_keys=files.access_keys)

@@ -16,7 +16,7 @@ from typing import Any
 
 from palserver import clock
 from palserver.config.files.access_keys import check_access_key_exposure
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.machine import get_server_host
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.config.settings import Settings
@@ -62,7 +62,7 @@ HISTORY_WRITE_ALERT = Alert(
 log = logging.getLogger("palserver")
 
 
-class ServerNode:
+class LicenseServerNode:
     """Dispatches decoded requests, and maintains the server's status and alerts.
 
     A node belongs to one event loop. Sockets and HTTP are handled by `palserver.web`.
@@ -84,7 +84,7 @@ class ServerNode:
     def __init__(
         self,
         settings: Settings,
-        files: LoadedFiles,
+        files: LoadedConfigFiles,
         store: SeatStore,
         debug_log: DebugLog,
         *,
@@ -130,7 +130,7 @@ class ServerNode:
         master = self._master
         return master if master and master.is_serving and not self.suspension_reason else None
 
-    def configure(self, files: LoadedFiles) -> None:
+    def configure(self, files: LoadedConfigFiles) -> None:
         """Apply newly loaded license and options files, and log a summary of them."""
         self.files = files
         self.config = with_clock_state(build_node_config(self.settings, files), self.clock_monitor)

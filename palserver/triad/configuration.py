@@ -17,7 +17,7 @@ from palclient.licenses.file.server_lines import DEFAULT_HEARTBEAT_TIMEOUT_S, Se
 from palclient.text.decoding import decode_chunks, split_text
 from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
 from palclient.text.source import read_chunks
-from palserver.config.files.loader import LoadedFiles, load_files
+from palserver.config.files.loader import LoadedConfigFiles, load_files
 from palserver.config.files.tls import (
     ReloadableSSLContext,
     create_system_trust_context,
@@ -87,7 +87,9 @@ def ttl_for_digest_s(settings: Settings, license_file: LicenseFile) -> float:
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
 
 
-def build_server_info(files: LoadedFiles, name: str = "", digests: str = "") -> PublishedServerInfo:
+def build_server_info(
+    files: LoadedConfigFiles, name: str = "", digests: str = ""
+) -> PublishedServerInfo:
     """Build the record with which this server registers in etcd.
 
     ``name`` is its ``port@host``. ``digests`` are hashes of its configuration, which let peers
@@ -107,7 +109,9 @@ def build_server_info(files: LoadedFiles, name: str = "", digests: str = "") -> 
     )
 
 
-def read_triad_files(settings: Settings, active_line: ServerLine | None = None) -> LoadedFiles:
+def read_triad_files(
+    settings: Settings, active_line: ServerLine | None = None
+) -> LoadedConfigFiles:
     """Load the server's files, including the etcd certificates if the license is for a triad.
 
     ``active_line`` is the SERVER line in use, or None at startup. Blocks. Raises ConfigError.
@@ -116,7 +120,7 @@ def read_triad_files(settings: Settings, active_line: ServerLine | None = None) 
     return with_etcd_files(files) if files.license.is_triad else files
 
 
-def with_etcd_files(files: LoadedFiles) -> LoadedFiles:
+def with_etcd_files(files: LoadedConfigFiles) -> LoadedConfigFiles:
     """Return a copy of ``files`` with the TLS configuration for connecting to etcd.
 
     Also validates the etcd executable and login file, if configured. Blocks. Raises ConfigError.
@@ -139,7 +143,7 @@ def with_etcd_files(files: LoadedFiles) -> LoadedFiles:
     return _with_certificate_files(settings, files)
 
 
-def _with_certificate_files(settings: Settings, files: LoadedFiles) -> LoadedFiles:
+def _with_certificate_files(settings: Settings, files: LoadedConfigFiles) -> LoadedConfigFiles:
     """Return a copy of ``files`` with an etcd TLS context loaded from certificate files."""
     ca, cert, key = _find_client_tls_files(settings, files)
     context = _make_reloadable(load_client_tls(ca, cert, key))
@@ -170,7 +174,7 @@ def _make_reloadable(current: ssl.SSLContext) -> ReloadableSSLContext:
     return context
 
 
-def _find_server_keys(settings: Settings, files: LoadedFiles) -> tuple[str, ...]:
+def _find_server_keys(settings: Settings, files: LoadedConfigFiles) -> tuple[str, ...]:
     """Return the license's server public keys, from which etcd's TLS certificates are derived.
 
     Returns an empty tuple if certificate files are used instead, either because the administrator
@@ -197,7 +201,9 @@ def _find_server_keys(settings: Settings, files: LoadedFiles) -> tuple[str, ...]
     return keys
 
 
-def derive_credentials(files: LoadedFiles, local_member: EtcdMember) -> MemberCredentials | None:
+def derive_credentials(
+    files: LoadedConfigFiles, local_member: EtcdMember
+) -> MemberCredentials | None:
     """Derive the local etcd member's TLS credentials from the server key and the license.
 
     Returns None if the triad uses certificate files instead.
@@ -218,7 +224,7 @@ def _is_plain_http(url: str) -> bool:
 
 
 def find_etcd_members(
-    settings: Settings, files: LoadedFiles
+    settings: Settings, files: LoadedConfigFiles
 ) -> tuple[EtcdMember, list[EtcdMember]]:
     """Return (local member, all members) of etcd, one per licensed server. Raises ConfigError."""
     lines = files.license.servers
@@ -231,13 +237,13 @@ def find_etcd_members(
     return members[lines.index(files.server)], members
 
 
-def _default_certificate_paths(settings: Settings, files: LoadedFiles) -> tuple[Path, Path]:
+def _default_certificate_paths(settings: Settings, files: LoadedConfigFiles) -> tuple[Path, Path]:
     """Return the default paths of the CA certificate and the local etcd member's certificate."""
     directory = find_certificate_dir(files.license)
     return directory / CA_FILE, directory / find_etcd_members(settings, files)[0].certificate_file
 
 
-def find_member_tls_files(settings: Settings, files: LoadedFiles) -> tuple[Path, Path, Path]:
+def find_member_tls_files(settings: Settings, files: LoadedConfigFiles) -> tuple[Path, Path, Path]:
     """Return the CA, certificate and key paths for the etcd member that this server runs.
 
     Raises ConfigError if the CA file or the certificate is missing.
@@ -257,7 +263,7 @@ def find_member_tls_files(settings: Settings, files: LoadedFiles) -> tuple[Path,
     return ca, cert, settings.etcd_key or cert
 
 
-def _list_etcd_urls(settings: Settings, files: LoadedFiles) -> list[str]:
+def _list_etcd_urls(settings: Settings, files: LoadedConfigFiles) -> list[str]:
     """Return the URLs of the managed etcd, or the validated ``--etcd`` list.
 
     Raises ConfigError for a malformed URL, or an HTTP URL combined with TLS settings.
@@ -283,7 +289,7 @@ def _list_etcd_urls(settings: Settings, files: LoadedFiles) -> list[str]:
     return urls
 
 
-def create_etcd_client(settings: Settings, files: LoadedFiles) -> EtcdClient:
+def create_etcd_client(settings: Settings, files: LoadedConfigFiles) -> EtcdClient:
     """Create an etcd client that prefers the member on this machine.
 
     Does not connect yet. Raises ConfigError.
@@ -304,7 +310,7 @@ def create_etcd_client(settings: Settings, files: LoadedFiles) -> EtcdClient:
     )
 
 
-def list_vendors(files: LoadedFiles) -> list[str]:
+def list_vendors(files: LoadedConfigFiles) -> list[str]:
     """Return the vendor names in the license files.
 
     The first determines a new triad's etcd key prefix. The rest are in alphabetical order.
@@ -322,7 +328,7 @@ def find_certificate_dir(license_file: LicenseFile) -> Path:
 
 
 def _find_client_tls_files(
-    settings: Settings, files: LoadedFiles
+    settings: Settings, files: LoadedConfigFiles
 ) -> tuple[Path | None, Path | None, Path | None]:
     """Return the CA, certificate and key paths for connecting to etcd.
 

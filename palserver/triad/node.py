@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from palclient.errors import ConfigError
 from palserver import clock
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.machine import get_server_host
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.config.settings import Settings
@@ -24,7 +24,7 @@ from palserver.model.matched_text import LOG_PEER_CONNECTED
 from palserver.model.requests import ClientCall
 from palserver.model.seats import SeatRecord
 from palserver.node.master import ResponseFuture
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.debug_log import DebugLog
 from palserver.store.base import MasterTerm
 from palserver.triad import configuration
@@ -46,7 +46,7 @@ HEALTH_PUBLISH_INTERVAL_S = 1.0
 log = logging.getLogger("palserver")
 
 
-def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
+def open_store(settings: Settings, files: LoadedConfigFiles) -> EtcdStore:
     """Create the etcd-backed seat store for a triad server, without connecting yet.
 
     If the server previously ran standalone, its held seats are migrated. Raises ConfigError.
@@ -73,7 +73,7 @@ def open_store(settings: Settings, files: LoadedFiles) -> EtcdStore:
     return store
 
 
-def _find_local_etcd_url(settings: Settings, files: LoadedFiles, urls: Sequence[str]) -> str:
+def _find_local_etcd_url(settings: Settings, files: LoadedConfigFiles, urls: Sequence[str]) -> str:
     """Return the URL in ``urls`` of the etcd member on this machine, or an empty string."""
     # Members configured by palserver have known URLs, so they can even share a host.
     with suppress(ConfigError):
@@ -85,11 +85,11 @@ def _find_local_etcd_url(settings: Settings, files: LoadedFiles, urls: Sequence[
     return find_local_member_url(urls, get_server_host(files.server), other_hosts)
 
 
-class TriadNode(ServerNode):
+class TriadNode(LicenseServerNode):
     """A running triad server.
 
-    Extends `ServerNode` to share its configuration digests, clock and warnings with its peers, and
-    to back up its usage history to etcd.
+    Extends `LicenseServerNode` to share its configuration digests, clock and warnings with its
+    peers, and to back up its usage history to etcd.
     """
 
     store: EtcdStore
@@ -99,7 +99,7 @@ class TriadNode(ServerNode):
     def __init__(
         self,
         settings: Settings,
-        files: LoadedFiles,
+        files: LoadedConfigFiles,
         store: EtcdStore,
         debug_log: DebugLog,
         *,
@@ -126,7 +126,7 @@ class TriadNode(ServerNode):
             alert.text for alert in self.alerts_by_source.get("member", ())
         ]
 
-    def configure(self, files: LoadedFiles) -> None:
+    def configure(self, files: LoadedConfigFiles) -> None:
         """Apply a newly loaded license and settings, and announce them to the peers via etcd."""
         self.settings = configuration.with_default_ttl(files.settings, files.license)
         super().configure(files)
@@ -148,7 +148,7 @@ class TriadNode(ServerNode):
             text = "If --ttl is below %g, clients can lose their seats during a failover."
             log.warning(replace_flags_with_ini_keys(text % min_ttl_s, self.settings))
 
-    def _update_server_info(self, info: PublishedServerInfo, files: LoadedFiles) -> None:
+    def _update_server_info(self, info: PublishedServerInfo, files: LoadedConfigFiles) -> None:
         """Add configuration hashes to ``info``, and make it this server's record in etcd.
 
         Peers compare the hashes with their own, and warn if their settings or license differ.

@@ -15,7 +15,7 @@ from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from palserver.console.app import ConsoleApp, is_console_request
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web.body_io import send_response
 from palserver.web.fair_queue import Priority
@@ -28,7 +28,7 @@ MAX_CHARGED_WAIT_S = 0.02
 
 
 def create_app(
-    node: ServerNode, scheduler: RequestScheduler, run_command: CommandHandler
+    node: LicenseServerNode, scheduler: RequestScheduler, run_command: CommandHandler
 ) -> ASGIApp:
     """Build the ASGI application that serves monitoring, the web console and the license API."""
     registry = CollectorRegistry()
@@ -62,7 +62,7 @@ def create_app(
 
 
 def with_fair_scheduling(
-    app: ASGIApp, priority: Priority, node: ServerNode, scheduler: RequestScheduler
+    app: ASGIApp, priority: Priority, node: LicenseServerNode, scheduler: RequestScheduler
 ) -> ASGIApp:
     """Wrap an ASGI application in admission control, so that no client can monopolize the server.
 

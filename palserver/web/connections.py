@@ -14,7 +14,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from palserver.model.timing import NEVER
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.web.handshakes import TimedSSLObject
 from palserver.web.protocol import encode_rejection
 from palserver.wire import codec
@@ -39,7 +39,7 @@ LICENSE_API_PATHS = b"/v1/checkouts", b"/v1/renewals", b"/v1/returns", b"/v1/bor
 class ConnectionManager(Protocol):
     """The part of `WebServer` that a connection depends on."""
 
-    node: ServerNode
+    node: LicenseServerNode
     config: Config
     state: ServerState
 

@@ -21,7 +21,7 @@ from uvicorn import Config
 from uvicorn.server import ServerState
 
 from palserver.config.message_context import replace_flags_with_ini_keys
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web import connections, handshakes
 from palserver.web.accept_queue import TlsAcceptQueue
@@ -68,7 +68,7 @@ def raise_descriptor_limit() -> int:
     return max_sockets
 
 
-def _choose_keepalive_limit(node: ServerNode, max_sockets: int) -> int:
+def _choose_keepalive_limit(node: LicenseServerNode, max_sockets: int) -> int:
     """Return the configured keep-alive connection limit, capped by the available descriptors."""
     available = max_sockets - min(TRANSIENT_DESCRIPTORS, max_sockets // 4)
     requested = node.settings.max_connections or available
@@ -90,7 +90,9 @@ class WebServer:
         max_keepalive: How many connections may stay open between requests.
     """
 
-    def __init__(self, node: ServerNode, max_sockets: int, run_command: CommandHandler) -> None:
+    def __init__(
+        self, node: LicenseServerNode, max_sockets: int, run_command: CommandHandler
+    ) -> None:
         """Configure uvicorn and the connection tracking for up to ``max_sockets`` clients."""
         self.node = node
         self._max_sockets = max_sockets

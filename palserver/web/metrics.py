@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.web.scheduler import RequestScheduler
 
 
 class NodeMetricsCollector(Collector):
     """Reads the node's current state on each scrape, from its event loop."""
 
-    def __init__(self, node: ServerNode, scheduler: RequestScheduler) -> None:
+    def __init__(self, node: LicenseServerNode, scheduler: RequestScheduler) -> None:
         self._node = node
         self._scheduler = scheduler
 

@@ -14,7 +14,7 @@ from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import ClientCall, Renew, Return, Status, Usage
 from palserver.node.master import ResponseFuture
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.web.body_io import read_body, send_response
 from palserver.web.fair_queue import Priority
 from palserver.web.scheduler import RequestScheduler
@@ -33,7 +33,7 @@ REPEAT_RENEWAL_WINDOW_S = 1.0
 class LicenseApiEndpoint:
     """The license API's ASGI endpoint. The codec does the routing, so 404 and 405 are JSON too."""
 
-    def __init__(self, node: ServerNode, scheduler: RequestScheduler) -> None:
+    def __init__(self, node: LicenseServerNode, scheduler: RequestScheduler) -> None:
         self._node = node
         self._scheduler = scheduler
         self._recently_renewed: set[str] = set()
@@ -127,12 +127,12 @@ class LicenseApiEndpoint:
         return Priority.RENEWAL
 
 
-def encode_outcome(node: ServerNode, outcome: ApiResponse) -> codec.Reply:
+def encode_outcome(node: LicenseServerNode, outcome: ApiResponse) -> codec.Reply:
     """Encode a request's outcome, adding the fields common to all responses."""
     return codec.write_reply(outcome.status, {**node.common_response_fields(), **outcome.body})
 
 
-def encode_rejection(node: ServerNode, error: codec.Refused) -> codec.Reply:
+def encode_rejection(node: LicenseServerNode, error: codec.Refused) -> codec.Reply:
     """Encode the error response to an invalid request."""
     return codec.write_reply(
         error.status, node.common_response_fields() | error.body(), allow=error.allow

@@ -1,8 +1,8 @@
 """Request authorization and response signing.
 
-Any web page can make a browser send requests to a server, even on loopback. `RequestGuard` rejects
-those, as well as requests without a valid access key. `ResponseSigner` lets a client verify that a
-response comes from the licensed server.
+Any web page can make a browser send requests to a server, even on loopback. `RequestAuthorizer`
+rejects those, as well as requests without a valid access key. `ResponseSigner` lets a client verify
+that a response comes from the licensed server.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BORROWS_PATH = "/v1/borrows/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RequestGuard:
+class RequestAuthorizer:
     """Checks a request's Host, Origin and access key, and holds the response signer.
 
     Attributes:

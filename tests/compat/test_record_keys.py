@@ -56,7 +56,7 @@ OBJECT_KEYS = {
     # Files in the state directory
     SavedClockState: "wall_s trusted_s doubted_until_s",
     PasswordHash: "version serial n r p salt hash",
-    server_history.ServerHistory: (
+    server_history.MembershipHistory: (
         "lines former only_as_triad own_addresses cluster term awaited dismissed"
     ),
     comparison.ConfigSummary: (
@@ -97,7 +97,9 @@ OBJECT_KEYS = {
     peer_messages.AppendRequest: "sender cluster term sent_at base_op op records lineage",
     peer_messages.AppendResponse: "sender cluster term sent_at accepted op",
     peer_messages.TableChunkRequest: "sender cluster term number since start has newer",
-    peer_messages.TableChunkResponse: "sender cluster term accepted number start total records lineage",
+    peer_messages.TableChunkResponse: (
+        "sender cluster term accepted number start total records lineage"
+    ),
     peer_messages.HandoverRequest: "sender cluster term lineage",
     peer_messages.HandoverResponse: "sender cluster term accepted",
 }

@@ -20,7 +20,7 @@ from palserver.config.changes.license_diff import (
     describe_line_changes,
     group_line_fields,
 )
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.files.tls import CertificateSummary
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.sharing import get_feature
@@ -91,7 +91,7 @@ class ConfigSummary:
     allows_plain: bool = False
 
     @classmethod
-    def from_files(cls, files: LoadedFiles) -> ConfigSummary:
+    def from_files(cls, files: LoadedConfigFiles) -> ConfigSummary:
         """Summarize the loaded files for comparison, leaving out secrets."""
         option_lines = (
             split_lines(hide_secrets(files.options.text, guesses=False)) if files.options else ()

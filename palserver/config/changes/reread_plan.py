@@ -9,13 +9,13 @@ from typing import NamedTuple
 from palclient.errors import ConfigError
 from palclient.licenses.file.server_lines import ServerLine
 from palserver import clock
-from palserver.config.files.loader import LoadedFiles, fill_derived_settings
+from palserver.config.files.loader import LoadedConfigFiles, fill_derived_settings
 from palserver.config.host.machine import find_local_server_line, get_local_hostids
 from palserver.config.message_context import reword_errors
 from palserver.config.settings import Settings, diff_settings, merge_reloadable_settings
 from palserver.model.license_lines import format_expiry_date
 
-FileLoader = Callable[[Settings, ServerLine], LoadedFiles]
+FileLoader = Callable[[Settings, ServerLine], LoadedConfigFiles]
 
 
 class RereadPlan(NamedTuple):
@@ -28,13 +28,15 @@ class RereadPlan(NamedTuple):
         pending_restart: The changed settings that require a restart, in the same format.
     """
 
-    after_reread: LoadedFiles
-    after_restart: LoadedFiles
+    after_reread: LoadedConfigFiles
+    after_restart: LoadedConfigFiles
     live_changes: Mapping[str, str]
     pending_restart: Mapping[str, str]
 
 
-def plan_reread(running: LoadedFiles, load: FileLoader, flags: Sequence[str] = ()) -> RereadPlan:
+def plan_reread(
+    running: LoadedConfigFiles, load: FileLoader, flags: Sequence[str] = ()
+) -> RereadPlan:
     """Reload a running server's settings and files without applying them.
 
     ``flags`` are the arguments of ``palserver check``, which override the server's. Blocks. Raises
@@ -78,7 +80,9 @@ def plan_reread(running: LoadedFiles, load: FileLoader, flags: Sequence[str] = (
     )
 
 
-def _validate_for_restart(current: Settings, new: Settings, restart_files: LoadedFiles) -> None:
+def _validate_for_restart(
+    current: Settings, new: Settings, restart_files: LoadedConfigFiles
+) -> None:
     """Raise ConfigError if the edited settings would leave the server unusable after a restart."""
     if new.node != current.node:
         # --node is only used at startup, so check now that it matches a SERVER line.

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.site_files import list_licenses
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 
 
-def fingerprint_files(*configs: LoadedFiles) -> object:
+def fingerprint_files(*configs: LoadedConfigFiles) -> object:
     """Return a value that changes when a file of these configurations is edited, added or removed.
 
     Only metadata is read, so this is cheap enough for polling. Blocks.

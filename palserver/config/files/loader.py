@@ -97,7 +97,7 @@ _NO_RULES_ADVICE = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LoadedFiles:
+class LoadedConfigFiles:
     """The validated contents of a server's license, options, key and certificate files.
 
     Attributes:
@@ -197,7 +197,7 @@ class LoadedFiles:
         valid = [name for name, pool in self.lines.items() if has_valid_line({name: pool}, wall_s)]
         return bool(valid) and all(feature in self.locked_out_features for feature in valid)
 
-    def has_same_license(self, other: LoadedFiles) -> bool:
+    def has_same_license(self, other: LoadedConfigFiles) -> bool:
         """Return whether switching to ``other`` would leave the license unchanged.
 
         All three forms must match: the active license, the legacy form kept for compatibility with
@@ -210,7 +210,7 @@ class LoadedFiles:
             == getattr(other.signer, "license_text", "")
         )
 
-    def as_of(self, wall_s: float) -> LoadedFiles:
+    def as_of(self, wall_s: float) -> LoadedConfigFiles:
         """Return this configuration with the license lines that are active at ``wall_s``. No I/O.
 
         This lets a renewal take effect on its start date without reloading the files.
@@ -234,7 +234,7 @@ class LoadedFiles:
 def _build_date_dependent_fields(
     sources: LicenseSources, validation: ValidationResult, wall_s: float, warning_period_s: float
 ) -> dict[str, Any]:
-    """Compute the `LoadedFiles` fields that must be refreshed when a license starts or expires."""
+    """Compute the `LoadedConfigFiles` fields that change when a license starts or expires."""
     lines = build_pool_lines(validation.license)
     return {
         "license": validation.license,
@@ -248,7 +248,7 @@ def _build_date_dependent_fields(
     }
 
 
-def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedFiles:
+def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedConfigFiles:
     """Load and validate the server's license, options, key and certificate files. Blocks.
 
     When reloading, pass the current SERVER line as ``running`` to keep the same host and port.
@@ -271,7 +271,7 @@ def load_files(settings: Settings, running: ServerLine | None = None) -> LoadedF
         raise
 
 
-def _advise_reread_or_restart(files: LoadedFiles, new_servers: Sequence[ServerLine]) -> str:
+def _advise_reread_or_restart(files: LoadedConfigFiles, new_servers: Sequence[ServerLine]) -> str:
     """Return how to apply a new license. A changed address or server count requires a restart."""
     has_same_endpoint = get_endpoint(files.server) in map(get_endpoint, new_servers)
     if has_same_endpoint and len(new_servers) == len(files.license.servers):
@@ -279,7 +279,7 @@ def _advise_reread_or_restart(files: LoadedFiles, new_servers: Sequence[ServerLi
     return "run `palserver check` and restart the server"
 
 
-def load_error_alerts(files: LoadedFiles, settings: Settings) -> list[Alert]:
+def load_error_alerts(files: LoadedConfigFiles, settings: Settings) -> list[Alert]:
     """Return an alert if new files in the license directory were skipped because of an error."""
     if files.load_error is None:
         return []
@@ -301,7 +301,7 @@ def format_public_error(error: PalError, settings: Settings) -> str:
 
 def _load_files(
     settings: Settings, running: ServerLine | None, license_paths: Sequence[Path] = ()
-) -> LoadedFiles:
+) -> LoadedConfigFiles:
     """Load all files, with no fallback. ``license_paths`` overrides the settings."""
     wall_s = clock.wall_s()
     # Read the access keys first, so that one pasted into another file is redacted from messages.
@@ -335,7 +335,7 @@ def _load_files(
     fields = _build_date_dependent_fields(sources, validation, wall_s, settings.warning_period_s)
     # These reveal weak keys, so they must not be alerts, which unauthenticated clients can read.
     fields["lint_messages"] += tuple(access_key_warnings)
-    return LoadedFiles(
+    return LoadedConfigFiles(
         **fields,
         settings=settings,
         sources=sources,
@@ -370,7 +370,7 @@ def _get_rejection_advice(
     return _ADVICE_BY_CODE.get(rejection.code, "")
 
 
-def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
+def fill_derived_settings(settings: Settings, files: LoadedConfigFiles) -> Settings:
     """Return ``settings`` with the defaults that depend on the loaded files filled in. Blocks.
 
     A private key discovered next to the license becomes a setting, so that reloads keep using it.
@@ -383,7 +383,7 @@ def fill_derived_settings(settings: Settings, files: LoadedFiles) -> Settings:
     return replace(settings, server_key=files.key_path, listen=listen, with_etcd=with_etcd)
 
 
-def _may_listen_on_all_interfaces(settings: Settings, files: LoadedFiles) -> bool:
+def _may_listen_on_all_interfaces(settings: Settings, files: LoadedConfigFiles) -> bool:
     """Return whether the installation is known to be new, because it uses a recent feature.
 
     An older one may rely on being loopback-only, and an upgrade must not expose it to the network.

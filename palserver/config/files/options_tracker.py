@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from palclient.licenses.site_files import list_options_files
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.model.alerts import Alert
 from palserver.state_dir.json_file import read_json, write_json
 
@@ -24,7 +24,7 @@ class OptionsFileTracker:
         with suppress(OSError, ValueError, LookupError, TypeError):
             self._last_file_name = str(read_json(self._path)["options"])
 
-    def record(self, files: LoadedFiles, *, force: bool = False) -> None:
+    def record(self, files: LoadedConfigFiles, *, force: bool = False) -> None:
         """Save the options file's name, so that the server can warn if the file later disappears.
 
         A missing or blank file may be an accident, so it clears the saved name only with ``force``.
@@ -35,7 +35,7 @@ class OptionsFileTracker:
             with suppress(OSError):
                 write_json(self._path, {"version": FORMAT_VERSION, "options": name})
 
-    def alerts(self, files: LoadedFiles) -> Iterator[Alert]:
+    def alerts(self, files: LoadedConfigFiles) -> Iterator[Alert]:
         """Warn if the options file has disappeared, which silently disables its access rules."""
         name = self._last_file_name
         if not name or files.has_options:
@@ -58,7 +58,7 @@ class OptionsFileTracker:
         yield Alert(kind="options", text=text)
 
 
-def _get_options_file_name(files: LoadedFiles) -> str:
+def _get_options_file_name(files: LoadedConfigFiles) -> str:
     """Return the options file's name, or "" if it has no rules or settings that could be lost."""
     options = files.options
     if options and (options.rules or options.others):

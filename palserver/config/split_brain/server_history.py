@@ -60,7 +60,7 @@ class ServerIdentity(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerHistory:
+class MembershipHistory:
     """The servers in the current license, and the previous servers to probe for split-brain.
 
     The field names are stored in the state directory and must not change.
@@ -104,7 +104,7 @@ class ServerHistory:
 
     def with_current_servers(
         self, servers: Sequence[ServerIdentity], wall_s: float
-    ) -> ServerHistory:
+    ) -> MembershipHistory:
         """Return the history updated for a newly loaded license. The local server comes first.
 
         A server that was dropped from the license may still be running and granting the same seats.
@@ -122,7 +122,7 @@ class ServerHistory:
 
     def _with_previous_servers(
         self, dropped: Sequence[str], peers: Collection[str], wall_s: float
-    ) -> ServerHistory:
+    ) -> MembershipHistory:
         """Return a copy with the ``dropped`` addresses added to the bounded list of former servers.
 
         Old entries for current ``peers`` are removed, because they are part of the cluster again.
@@ -153,24 +153,24 @@ class ServerHistory:
             dropped.append(old_local.address)
         return dropped
 
-    def with_servers_to_wait_for(self, addresses: Collection[str]) -> ServerHistory:
+    def with_servers_to_wait_for(self, addresses: Collection[str]) -> MembershipHistory:
         """Return a copy in which this server also waits for these previous servers to stop."""
         awaited = self.awaited.union(addresses).intersection(self.former)
         dismissed = self.dismissed.intersection(self.former) - awaited
         return replace(self, awaited=awaited, dismissed=dismissed)
 
-    def with_waits_cleared(self) -> ServerHistory:
+    def with_waits_cleared(self) -> MembershipHistory:
         """Return a copy with no waits, for a server that has become master or standby."""
         return replace(self, awaited=frozenset())
 
-    def without_servers(self, addresses: Collection[str]) -> ServerHistory:
+    def without_servers(self, addresses: Collection[str]) -> MembershipHistory:
         """Return a copy with these previous servers removed."""
         former = {name: seen_s for name, seen_s in self.former.items() if name not in addresses}
         awaited = self.awaited.difference(addresses)
         dismissed = self.dismissed.difference(addresses)
         return replace(self, former=former, awaited=awaited, dismissed=dismissed)
 
-    def with_last_seen(self, seen: Collection[str], wall_s: float) -> ServerHistory:
+    def with_last_seen(self, seen: Collection[str], wall_s: float) -> MembershipHistory:
         """Return a copy with refreshed last-seen times, dropping servers unseen for `RETENTION_S`.
 
         ``seen`` lists the previous servers that responded to a probe and are licensed for the same
@@ -214,8 +214,8 @@ def list_server_ids(lines: Sequence[ServerLine]) -> list[str]:
 
 def read_server_history(
     state_dir: Path,
-    infer_awaited: Callable[[ServerHistory], Collection[str]] = lambda history: history.former,
-) -> ServerHistory:
+    infer_awaited: Callable[[MembershipHistory], Collection[str]] = lambda history: history.former,
+) -> MembershipHistory:
     """Load the current and previous servers, which are tracked to prevent split-brain. Blocks.
 
     A missing or corrupt file gives an empty history. If the list of servers to wait for was not
@@ -224,7 +224,7 @@ def read_server_history(
     try:
         history = _parse_history(read_json(state_dir / SERVER_HISTORY_FILE))
     except _READ_ERRORS:
-        return ServerHistory()
+        return MembershipHistory()
     if not history.former:
         return history
     return _restore_wait_list(state_dir, history) or history.with_servers_to_wait_for(
@@ -232,14 +232,14 @@ def read_server_history(
     )
 
 
-def _parse_history(stored: Mapping[str, Any]) -> ServerHistory:
+def _parse_history(stored: Mapping[str, Any]) -> MembershipHistory:
     """Deserialize ``servers.json``, coercing each value so that a corrupt file fails early."""
     current_servers = tuple(
         ServerIdentity(str(address), str(machine)) for address, machine in stored["lines"]
     )
     last_seen_by_address = {address: float(at_s) for address, at_s in stored["former"].items()}
     maybe_licensed_separately = tuple(map(str, stored["only_as_triad"]))
-    return ServerHistory(
+    return MembershipHistory(
         lines=current_servers,
         former=last_seen_by_address,
         only_as_triad=maybe_licensed_separately,
@@ -249,7 +249,7 @@ def _parse_history(stored: Mapping[str, Any]) -> ServerHistory:
     )
 
 
-def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory | None:
+def _restore_wait_list(state_dir: Path, history: MembershipHistory) -> MembershipHistory | None:
     """Add to ``history`` the saved list of old servers that must stop before this one serves.
 
     Returns None if the file is unreadable or stale. It becomes stale after a downgrade, because
@@ -266,7 +266,7 @@ def _restore_wait_list(state_dir: Path, history: ServerHistory) -> ServerHistory
     return None
 
 
-def write_server_history(state_dir: Path, history: ServerHistory) -> None:
+def write_server_history(state_dir: Path, history: MembershipHistory) -> None:
     """Persist the current servers and the former ones they replaced. Blocks; ignores write errors.
 
     Two fields that release 0.6.0 lacks go into a second file: the former servers that must stop

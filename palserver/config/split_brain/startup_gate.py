@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from palserver.config.split_brain.server_history import ServerHistory
+from palserver.config.split_brain.server_history import MembershipHistory
 from palserver.model.addresses import matches_any_server
 from palserver.model.timing import LONG_AGO
 
@@ -110,7 +110,7 @@ class PreviousServerGroups(NamedTuple):
 
 
 def classify_previous_servers(
-    local: ServerStatus, history: ServerHistory, responses: Sequence[ServerStatus]
+    local: ServerStatus, history: MembershipHistory, responses: Sequence[ServerStatus]
 ) -> PreviousServerGroups:
     """Group the servers that this one replaces by the risk that both grant the same seats.
 
@@ -144,7 +144,7 @@ def classify_previous_servers(
     return PreviousServerGroups(blocking, starting, idle, rejoined, competing, dismissed)
 
 
-def is_in_triad_with_local_server(history: ServerHistory, other: ServerStatus) -> bool:
+def is_in_triad_with_local_server(history: MembershipHistory, other: ServerStatus) -> bool:
     """Return whether ``other`` belongs to a triad whose license lists this server."""
     return len(other.triad) > 1 and any(
         matches_any_server(address, other.triad) for address in history.own_addresses
@@ -164,7 +164,7 @@ def _count_shared_servers(local: ServerStatus, other: ServerStatus) -> int:
     return min(local_matches, other_matches)
 
 
-def _has_same_seats(local: ServerStatus, history: ServerHistory, other: ServerStatus) -> bool:
+def _has_same_seats(local: ServerStatus, history: MembershipHistory, other: ServerStatus) -> bool:
     """Return whether ``other`` would grant the same seats as the local server.
 
     An unrelated server may have taken over an old server's address, and must not block this one.
@@ -232,7 +232,7 @@ class StartupGate:
         defers_to: The names of the servers that would block this one if they were serving.
     """
 
-    def __init__(self, history: ServerHistory, started_at: float) -> None:
+    def __init__(self, history: MembershipHistory, started_at: float) -> None:
         self.previous_servers = PreviousServerGroups()
         self.blocked_by: Sequence[ServerStatus] = ()
         self.defers_to = sorted(history.awaited)
@@ -244,10 +244,10 @@ class StartupGate:
     def update(
         self,
         local: ServerStatus,
-        history: ServerHistory,
+        history: MembershipHistory,
         responses: Sequence[ServerStatus],
         now: float,
-    ) -> ServerHistory:
+    ) -> MembershipHistory:
         """Pause or resume serving, based on the status of the servers that this one replaces.
 
         Serving while they are active would grant each seat twice. Returns the updated history.
@@ -264,10 +264,10 @@ class StartupGate:
     def _apply_responses(
         self,
         local: ServerStatus,
-        history: ServerHistory,
+        history: MembershipHistory,
         responses: Sequence[ServerStatus],
         now: float,
-    ) -> ServerHistory:
+    ) -> MembershipHistory:
         """Decide from their status responses which old servers must stop before this one serves.
 
         Returns the history without those that have rejoined this cluster and so cannot conflict.

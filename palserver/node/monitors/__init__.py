@@ -1,6 +1,6 @@
 """Monitors that warn about configuration changes and previous servers.
 
-The `AdminCommandHandler` owns them, and each publishes to `ServerNode.alerts_by_source`.
+The `AdminCommandHandler` owns them, and each publishes to `LicenseServerNode.alerts_by_source`.
 
     config_files.py      changes on disk that have not been applied yet
     change_warnings.py   harmful changes that a restart or reread has applied

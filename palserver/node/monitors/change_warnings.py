@@ -9,7 +9,7 @@ from palserver.config.changes.comparison import ConfigSummary, summarize_checkou
 from palserver.config.changes.config_history import DISMISS_ADVICE, ConfigHistory, ConfigSnapshot
 from palserver.config.changes.impact import ClientUsage, assess_change
 from palserver.config.split_brain.startup_gate import PreviousServerGroups
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 
 log = logging.getLogger("palserver")
 
@@ -21,7 +21,7 @@ class ConfigChangeMonitor:
     held seats are unknown, and the configuration has never been in service.
     """
 
-    def __init__(self, node: ServerNode) -> None:
+    def __init__(self, node: LicenseServerNode) -> None:
         self._node = node
         self._history = ConfigHistory(node.settings.state_dir)
         last = self._history.last

@@ -18,7 +18,7 @@ from palserver.config.changes.impact import ClientUsage, assess_change
 from palserver.config.changes.reread_plan import FileLoader, RereadPlan, plan_reread
 from palserver.config.files.fingerprint import fingerprint_files
 from palserver.config.files.license_paths import save_license_paths
-from palserver.config.files.loader import LoadedFiles, format_public_error, load_error_alerts
+from palserver.config.files.loader import LoadedConfigFiles, format_public_error, load_error_alerts
 from palserver.config.files.options_tracker import OptionsFileTracker
 from palserver.config.host.machine import (
     get_endpoint,
@@ -31,7 +31,7 @@ from palserver.config.settings_lint import lint_state_dir
 from palserver.config.split_brain.startup_gate import PreviousServerGroups
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.timing import NEVER
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 
 RETRY_INTERVAL_S = 30.0
 """How often to retry unusable files that appear unchanged, since the cause may be external."""
@@ -53,7 +53,7 @@ class ConfigFileMonitor:
         disk_alerts: The warnings from the last `read`, apart from the files' own alerts.
     """
 
-    def __init__(self, node: ServerNode, loader: FileLoader) -> None:
+    def __init__(self, node: LicenseServerNode, loader: FileLoader) -> None:
         """Start watching for differences between the active config files and those on disk."""
         self._node = node
         self._loader = loader
@@ -73,7 +73,7 @@ class ConfigFileMonitor:
         )
         self.disk_alerts: list[Alert] = []
         self.disk_config = ConfigSummary.from_files(node.files)
-        self._summary_cache: tuple[LoadedFiles, ConfigSummary]
+        self._summary_cache: tuple[LoadedConfigFiles, ConfigSummary]
         self.on_applied(node.files)
 
     @property
@@ -83,7 +83,7 @@ class ConfigFileMonitor:
             self._summary_cache = self._node.files, ConfigSummary.from_files(self._node.files)
         return self._summary_cache[1]
 
-    def on_applied(self, files: LoadedFiles, *, force: bool = False) -> None:
+    def on_applied(self, files: LoadedConfigFiles, *, force: bool = False) -> None:
         """Make the most recently read files the baseline for detecting changes on disk."""
         self._summary_cache = (files, self.disk_config)
         self._last_seen_schedule = files.schedule
@@ -106,7 +106,7 @@ class ConfigFileMonitor:
     async def _fingerprint(self) -> object:
         return await asyncio.to_thread(fingerprint_files, self._node.files, self.plan.after_restart)
 
-    async def read(self) -> LoadedFiles:
+    async def read(self) -> LoadedConfigFiles:
         """Load and validate the files on disk and update the alerts, without applying anything.
 
         Sets ``plan`` to what a live reload ("reread") and a restart would each apply, and returns
@@ -306,7 +306,7 @@ def _raise_if_listen_setting_changed(plan: RereadPlan, error: ConfigError) -> No
         raise ConfigError(error.message, advice=advice) from error
 
 
-def _reject_topology_change(old: LoadedFiles, new: LoadedFiles) -> None:
+def _reject_topology_change(old: LoadedConfigFiles, new: LoadedConfigFiles) -> None:
     """Raise ConfigError if a change to the cluster layout or etcd certificates needs a restart."""
     has_moved = get_endpoint(old.server) != get_endpoint(new.server)
     if old.license.is_triad != new.license.is_triad or (has_moved and old.role != new.role):

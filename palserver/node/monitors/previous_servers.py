@@ -15,9 +15,9 @@ from pathlib import Path
 from palserver import clock
 from palserver.config.changes.comparison import ConfigSummary
 from palserver.config.changes.impact import ClientUsage, assess_change, format_blocked_reason
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.split_brain.server_history import (
-    ServerHistory,
+    MembershipHistory,
     ServerIdentity,
     list_server_identities,
     read_server_history,
@@ -33,7 +33,7 @@ from palserver.config.split_brain.startup_gate import (
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.timing import HOUR_S
 from palserver.node.monitors.state_inspection import load_server_history
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.store.seat_file import MAX_CLOCK_TERM
 
 PROBE_INTERVAL_S = 1.0
@@ -52,11 +52,11 @@ class PreviousServerMonitor:
     """Keeps a starting server suspended while its previous servers may still grant the same seats.
 
     Attributes:
-        history: The `ServerHistory` that is saved in the state directory.
+        history: The `MembershipHistory` that is saved in the state directory.
         first_probe_done: Set once it is known whether the server may start serving.
     """
 
-    def __init__(self, node: ServerNode, history: ServerHistory) -> None:
+    def __init__(self, node: LicenseServerNode, history: MembershipHistory) -> None:
         """Monitor the servers of earlier licenses, so that no seat is granted by two servers.
 
         If any of them must stop first (``history.awaited``), the node starts out suspended.
@@ -65,7 +65,7 @@ class PreviousServerMonitor:
         self._startup_gate = StartupGate(history, clock.elapsed_s())
         self._fast_probing_since = clock.elapsed_s()
         self._cached_statuses: Sequence[ServerStatus] = ()
-        self.history = ServerHistory()
+        self.history = MembershipHistory()
         # The server instances whose election term this server has already exceeded, by address.
         self._superseded_incarnations: dict[str, int] = {}
         self.first_probe_done = asyncio.Event()
@@ -92,7 +92,7 @@ class PreviousServerMonitor:
         if self.history.former:
             self._handle_statuses(await _probe_previous_servers(self.history, self._node.files))
 
-    async def preview(self, files: LoadedFiles, *, probe_again: bool) -> PreviousServerGroups:
+    async def preview(self, files: LoadedConfigFiles, *, probe_again: bool) -> PreviousServerGroups:
         """Classify the previous servers as if ``files`` were active.
 
         Uses cached statuses if the set of servers is unchanged, unless ``probe_again`` is set.
@@ -104,7 +104,7 @@ class PreviousServerMonitor:
         )
         return classify_previous_servers(self._local_status(files), history, statuses)
 
-    def on_reread(self, files: LoadedFiles, *, force: bool) -> list[str]:
+    def on_reread(self, files: LoadedConfigFiles, *, force: bool) -> list[str]:
         """Update split-brain protection after a config reload, and return any warnings.
 
         A new license may list different servers, in which case the old ones must be monitored.
@@ -122,7 +122,9 @@ class PreviousServerMonitor:
             self._handle_statuses(self._cached_statuses)
         return warnings
 
-    def _override_conflicts(self, history: ServerHistory) -> tuple[ServerHistory, list[str]]:
+    def _override_conflicts(
+        self, history: MembershipHistory
+    ) -> tuple[MembershipHistory, list[str]]:
         """Handle ``--force``: stop warning about, and waiting for, old servers that still run.
 
         The administrator is asserting that they have separate licenses. That cannot be true of a
@@ -146,7 +148,7 @@ class PreviousServerMonitor:
             return history, [FORCE_IGNORED_WARNING]
         return history, []
 
-    def _history_with_files(self, files: LoadedFiles) -> ServerHistory:
+    def _history_with_files(self, files: LoadedConfigFiles) -> MembershipHistory:
         lines = list_server_identities(files.license.servers, files.server)
         # The first entry is the local server, whose address does not change until a restart.
         lines[0] = lines[0]._replace(address=self.history.lines[0].address)
@@ -155,7 +157,7 @@ class PreviousServerMonitor:
         has_changed = history is not self.history
         return replace(history, cluster=view.cluster) if has_changed and view.term else history
 
-    def _local_status(self, files: LoadedFiles) -> ServerStatus:
+    def _local_status(self, files: LoadedConfigFiles) -> ServerStatus:
         node = self._node
         return replace(
             _status_from_files(files),
@@ -202,7 +204,7 @@ class PreviousServerMonitor:
         self._node.alerts_by_source["former"] = [Alert(kind="triad", text=text) for text in texts]
 
     def _record_running_servers(
-        self, history: ServerHistory, running: Sequence[ServerStatus]
+        self, history: MembershipHistory, running: Sequence[ServerStatus]
     ) -> None:
         """Save when these previous servers were last seen, and their highest election term.
 
@@ -237,7 +239,7 @@ class PreviousServerMonitor:
             self._superseded_incarnations[other.address] = other.incarnation
             master.step_down()
 
-    def _save_history(self, history: ServerHistory) -> None:
+    def _save_history(self, history: MembershipHistory) -> None:
         if history != self.history:
             self.history = history
             write_server_history(self._node.settings.state_dir, history)
@@ -245,7 +247,7 @@ class PreviousServerMonitor:
 
 
 def probe_before_startup(
-    state_dir: Path, files: LoadedFiles, *, is_running: bool
+    state_dir: Path, files: LoadedConfigFiles, *, is_running: bool
 ) -> PreviousServerGroups:
     """Probe the servers of earlier licenses to predict conflicts at the next startup. Blocks.
 
@@ -264,7 +266,7 @@ def probe_before_startup(
     return classify_previous_servers(_status_from_files(files), history, statuses)
 
 
-def _status_from_files(files: LoadedFiles) -> ServerStatus:
+def _status_from_files(files: LoadedConfigFiles) -> ServerStatus:
     """Build the status that a server started with these files would report."""
     triad = [ServerIdentity.from_server_line(server).address for server in files.license.servers]
     return ServerStatus(
@@ -274,7 +276,9 @@ def _status_from_files(files: LoadedFiles) -> ServerStatus:
     )
 
 
-async def _probe_previous_servers(history: ServerHistory, files: LoadedFiles) -> list[ServerStatus]:
+async def _probe_previous_servers(
+    history: MembershipHistory, files: LoadedConfigFiles
+) -> list[ServerStatus]:
     """Request the status of each previous server."""
     if not history.former:
         return []

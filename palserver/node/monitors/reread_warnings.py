@@ -15,11 +15,11 @@ from pathlib import Path
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.config.changes.comparison import signers_by_feature
 from palserver.config.changes.config_history import DISMISS_ADVICE
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.licensing.checks.dry_run import PredictedDenial, preview_denials
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.seats import require_grant
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.state_dir.json_file import read_json, write_json
 
 SIGNERS_FILE = "signers.json"
@@ -37,7 +37,7 @@ class CheckoutDenialPredictor:
     the warnings survive a restart.
     """
 
-    def __init__(self, node: ServerNode) -> None:
+    def __init__(self, node: LicenseServerNode) -> None:
         """Load the state for two warnings about config changes that break future checkouts.
 
         One needs the IDs of the checkouts that the new rules would deny if requested again. The
@@ -55,7 +55,7 @@ class CheckoutDenialPredictor:
         self._confirmed_signers = read_confirmed_signers(node.settings.state_dir)
         self._last_checkout_count = 0
 
-    async def predict_denials(self, files: LoadedFiles) -> dict[str, PredictedDenial]:
+    async def predict_denials(self, files: LoadedConfigFiles) -> dict[str, PredictedDenial]:
         """Return the current checkouts that the new files would deny but the active ones allow.
 
         A denial for a different reason also counts. Checkouts with an existing warning are included
@@ -90,7 +90,7 @@ class CheckoutDenialPredictor:
         ]
 
     def on_reread(
-        self, files: LoadedFiles, denied: Mapping[str, PredictedDenial], *, force: bool
+        self, files: LoadedConfigFiles, denied: Mapping[str, PredictedDenial], *, force: bool
     ) -> None:
         """After a config reload, record which current users would be denied their next checkout.
 

@@ -26,9 +26,9 @@ from urllib.parse import unquote, urlsplit
 
 from palserver.config.changes.config_history import ConfigHistory
 from palserver.config.etcd_mode import MANAGED_ETCD_DIR, SEATS_FILE
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.split_brain.server_history import (
-    ServerHistory,
+    MembershipHistory,
     ServerIdentity,
     list_server_identities,
     list_server_ids,
@@ -48,7 +48,9 @@ _find_logged_ports = re.compile(_LOG_LINE + rf"palserver/\S+ {LOG_LISTENING} (\d
 _match_hostid = re.compile(r"(?:[0-9a-f]{8,}|any|.*[= ].*)").fullmatch
 
 
-def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> ServerHistory:
+def load_server_history(
+    state_dir: Path, files: LoadedConfigFiles, wall_s: float
+) -> MembershipHistory:
     """Load the list of previous servers and update it for the current license, without saving.
 
     Servers that the license no longer lists may still be granting its seats, so startup waits for
@@ -78,7 +80,7 @@ def load_server_history(state_dir: Path, files: LoadedFiles, wall_s: float) -> S
 
 def _left_cluster_while_downgraded(
     state_dir: Path,
-    stored: ServerHistory,
+    stored: MembershipHistory,
     servers: Sequence[ServerIdentity],
     cluster_metadata: dict[str, Any],
 ) -> bool:
@@ -104,7 +106,9 @@ def _read_standalone_cluster_id(state_dir: Path) -> str:
     return str(_query_scalar(state_dir / seat_file.SEATS_FILE, "SELECT id FROM cluster") or "")
 
 
-def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHistory) -> set[str]:
+def _infer_awaited_servers(
+    state_dir: Path, files: LoadedConfigFiles, stored: MembershipHistory
+) -> set[str]:
     """Infer which previous servers must stop before this one may start granting seats.
 
     Release 0.6.0 did not save this, so it is derived from the last active configuration.
@@ -122,7 +126,7 @@ def _infer_awaited_servers(state_dir: Path, files: LoadedFiles, stored: ServerHi
 
 
 def _is_takeover_complete(
-    stored: ServerHistory, last_active: set[str], *, has_cluster_database: bool
+    stored: MembershipHistory, last_active: set[str], *, has_cluster_database: bool
 ) -> bool:
     """Return whether the current servers have already gone into service in place of the old ones.
 
@@ -146,7 +150,9 @@ def _read_last_active_servers(state_dir: Path) -> set[str]:
     return {*names.split(",")}
 
 
-def _cluster_has_run_with_license(cluster_metadata: dict[str, Any], files: LoadedFiles) -> bool:
+def _cluster_has_run_with_license(
+    cluster_metadata: dict[str, Any], files: LoadedConfigFiles
+) -> bool:
     """Whether a triad's seat table was last written under this license's SERVER lines."""
     return {*cluster_metadata.get("servers", ())} == {*list_server_ids(files.license.servers)}
 
@@ -160,8 +166,8 @@ def _read_log(state_dir: Path) -> str:
 
 
 def _add_inferred_servers(
-    history: ServerHistory, state_dir: Path, cluster_metadata: dict[str, Any], wall_s: float
-) -> ServerHistory:
+    history: MembershipHistory, state_dir: Path, cluster_metadata: dict[str, Any], wall_s: float
+) -> MembershipHistory:
     """Add previous servers that an old release did not record, using its log and seat database.
 
     These are later probed, to make sure that they have stopped granting the same seats.
@@ -196,7 +202,7 @@ def _find_last_logged_address(log: str) -> set[str]:
     return {format_server_name((hosts[-1].lower(), int(ports[-1])))}
 
 
-def _is_in_current_license(address: str, history: ServerHistory) -> bool:
+def _is_in_current_license(address: str, history: MembershipHistory) -> bool:
     """Whether the current license lists this server, with or without its port."""
     forms = {address, f"@{address.partition('@')[2]}"}
     return any(server.address in forms for server in history.lines)

@@ -12,9 +12,9 @@ from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.config.changes.comparison import ConfigComparison
 from palserver.config.changes.impact import ChangeImpact
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.license_lock import LicenseLock
-from palserver.config.split_brain.server_history import ServerHistory
+from palserver.config.split_brain.server_history import MembershipHistory
 from palserver.events.event import MAX_TIMESTAMP_US, format_local_time, merge_events
 from palserver.events.file import read_oldest_event_us
 from palserver.history.file import RETENTION
@@ -48,7 +48,7 @@ class TriadCommandHandler(AdminCommandHandler):
         self,
         node: TriadNode,
         lock: LicenseLock,
-        server_history: ServerHistory,
+        server_history: MembershipHistory,
         managed_etcd: EtcdSupervisor | None,
     ) -> None:
         """Set up the relay that exchanges admin commands with the peers through etcd."""
@@ -101,10 +101,10 @@ class TriadCommandHandler(AdminCommandHandler):
                 lambda: self._active_rereads > 0 or self._relay.is_handling_request,
             )
 
-    async def _compare_server_keys(self, files: LoadedFiles) -> ConfigComparison:
+    async def _compare_server_keys(self, files: LoadedConfigFiles) -> ConfigComparison:
         return await compare_server_keys(self._node, files)
 
-    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedFiles) -> ChangeImpact:
+    def _add_election_blocker(self, impact: ChangeImpact, files: LoadedConfigFiles) -> ChangeImpact:
         """Add a warning or error to ``impact`` if no master could be elected with the new files.
 
         To avoid granting seats twice, elections wait for any peer that is serving standalone, or

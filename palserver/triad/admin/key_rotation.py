@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from palserver import clock
 from palserver.config.changes.comparison import ConfigComparison
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.triad.admin.relay import RELAY_TIMEOUT_S
 from palserver.triad.configuration import find_etcd_members
 from palserver.triad.etcd.client import EtcdError
@@ -36,7 +36,7 @@ RESTART_TIMEOUT_S = 20.0
 """How long a reread waits for the triad to resume serving after etcd restarts."""
 
 
-async def compare_server_keys(node: TriadNode, files: LoadedFiles) -> ConfigComparison:
+async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> ConfigComparison:
     """Report the server public keys that the new license in ``files`` adds or removes.
 
     etcd accepts only machines whose key is in the license. Removing a running server's key would

@@ -33,7 +33,7 @@ from palclient.platforms.files import make_private_directory, open_private
 from palclient.platforms.processes import start_dependent
 from palserver import clock
 from palserver.config.etcd_mode import MANAGED_ETCD_DIR
-from palserver.config.files.loader import LoadedFiles
+from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.settings import Settings
 from palserver.install.program import find_etcd
 from palserver.model.alerts import Alert
@@ -88,7 +88,7 @@ class EtcdSupervisor:
         divergence: Compares the local member's data with that of its peers.
     """
 
-    def __init__(self, settings: Settings, files: LoadedFiles, alerts: list[Alert]) -> None:
+    def __init__(self, settings: Settings, files: LoadedConfigFiles, alerts: list[Alert]) -> None:
         """Prepare to run etcd. The ``alerts`` list is updated in place with current warnings.
 
         Raises ConfigError if etcd is not installed or its ports are in use.
@@ -128,7 +128,7 @@ class EtcdSupervisor:
     def _peer_urls(self) -> list[str]:
         return [peer.url() for peer in self._peers]
 
-    def update_trusted_keys(self, files: LoadedFiles) -> None:
+    def update_trusted_keys(self, files: LoadedConfigFiles) -> None:
         """Make the local etcd member trust exactly the server keys in a reloaded license.
 
         The supervising task notices the new credentials, and restarts etcd to apply them.

@@ -43,7 +43,7 @@ from fakeserver.model.events import (
 )
 from fakeserver.model.peer_messages import AppendRequest, Heartbeat, HeartbeatResponse, Message
 from fakeserver.runtime.clock import now_s
-from fakeserver.runtime.driver import NodeDriver, NodeExitStatus
+from fakeserver.runtime.driver import NodeExitStatus, StateMachineDriver
 from fakeserver.runtime.journal import NodeLogWriter, read_log_lines
 from fakeserver.runtime.serve import serve
 from fakeserver.runtime.storage import NodeStorage
@@ -158,7 +158,7 @@ class Client:
 @asynccontextmanager
 async def served(
     folder: Path, script: Script = lambda _: None, *, recorder: NodeLogWriter | None = None
-) -> AsyncIterator[tuple[ScriptedNode, NodeDriver, tuple[str, int]]]:
+) -> AsyncIterator[tuple[ScriptedNode, StateMachineDriver, tuple[str, int]]]:
     """Serve a scripted node, which is its own peer, until the end of the block.
 
     Afterwards no task or connection of it remains.
@@ -166,7 +166,7 @@ async def served(
     node = ScriptedNode(script)
     listener = bind_socket("127.0.0.1", 0)
     address: tuple[str, int] = listener.getsockname()
-    driver = NodeDriver(
+    driver = StateMachineDriver(
         node,
         disk=NodeStorage(folder, cluster="c", boot="b", fsync=False),
         log_writer=recorder or NodeLogWriter(folder),

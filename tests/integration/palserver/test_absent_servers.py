@@ -10,7 +10,7 @@ from palclient.licenses.file.server_lines import ServerLine
 from palserver.cli import main
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.server_history import (
-    ServerHistory,
+    MembershipHistory,
     ServerIdentity,
     write_server_history,
 )
@@ -99,7 +99,7 @@ def held(server, tmp_path):
     server.start()
     with PalServer(tmp_path / "held") as held:
         held.state.mkdir()
-        memory = ServerHistory(
+        memory = MembershipHistory(
             lines=[ServerIdentity(f"{server.port}@{HOST}")], cluster=server.status()["cluster"]
         )
         write_server_history(held.state, memory)

@@ -33,7 +33,7 @@ class VirtualServer:
     """To clients and checkers it looks like the `VirtualNode` of a fake triad.
 
     Attributes:
-        node: The product's `ServerNode`, while the process exists.
+        node: The product's `LicenseServerNode`, while the process exists.
         skew_s: By how much its date is wrong.
         on_term: Called when it begins to serve a term.
     """

@@ -4,7 +4,7 @@ from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from unittest.mock import patch
 
-from palserver.node.node import ServerNode
+from palserver.node.node import LicenseServerNode
 from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.replication.lineage import LAST_WRITE_KEY, META_KEY, SeatTableLineage
@@ -51,7 +51,7 @@ def shortcuts():
         for owner, name, shortcut in (
             (EtcdStore, "_collect_alerts", lambda *_: ()),
             (EtcdStore, "_expected_startup_warnings", lambda _: ()),
-            (ServerNode, "_log_alerts", lambda _: None),
+            (LicenseServerNode, "_log_alerts", lambda _: None),
             (EtcdClient, "_parse_entry", entry),
             (SeatTableLineage, "with_changes", updated),
             (PublishedServerInfo, "encode", encode),

@@ -11,7 +11,7 @@ from itertools import permutations
 import pytest
 
 from palserver.config.split_brain import startup_gate
-from palserver.config.split_brain.server_history import ServerHistory, ServerIdentity
+from palserver.config.split_brain.server_history import MembershipHistory, ServerIdentity
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S, ServerStatus, StartupGate
 from palserver.triad.election.split_brain import StandaloneServerTracker
 
@@ -33,7 +33,7 @@ class Machine:
 
     def __init__(self, name):
         self.name, self.license = f"1@{name}", ()
-        self.memory, self.named = ServerHistory(cluster="ours"), set()
+        self.memory, self.named = MembershipHistory(cluster="ours"), set()
         self.hold, self.lone = None, StandaloneServerTracker()
         self.is_free = False
 

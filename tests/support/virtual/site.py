@@ -1,4 +1,4 @@
-"""The real `ServerNode` on SQLite, with files on disk and a virtual clock, but no sockets."""
+"""The real `LicenseServerNode` on SQLite, with real files and a virtual clock, but no sockets."""
 
 import asyncio
 import contextvars

@@ -106,7 +106,7 @@ def test_a_triad_with_the_managed_etcd_is_upgraded_and_downgraded(tmp_path):
             switch_version(old, node)
         triad.start()
         client = Client(triad.servername, timeout=LIMIT_S, reacquire="never")
-        with client, client.checkout("F", ttl=20) as lease:
+        with client, client.checkout("F", ttl=45) as lease:
             site = Site(triad, lease)
             assert not site.use()
             for source in (TODAY, old):

@@ -22,7 +22,7 @@ from fakeserver.backends import loop_scheduler as module
 from fakeserver.backends.loop_scheduler import (
     LoopScheduler,
     OneShotEvent,
-    ScheduledLoop,
+    ScheduledEventLoop,
     SingleStepEventLoop,
 )
 
@@ -36,7 +36,7 @@ class RunningLoop:
         self.scheduler = scheduler
         self.ended = threading.Event()
         self.error: Exception | None = None
-        self.scheduled = ScheduledLoop(lambda: main, self._end)
+        self.scheduled = ScheduledEventLoop(lambda: main, self._end)
         scheduler.add(self.scheduled)
         scheduler.wake()
 

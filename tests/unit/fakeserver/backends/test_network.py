@@ -18,7 +18,7 @@ from fakeserver.backends.triad_config import TriadOptions, build_triad_config
 from palclient.text.lexical import normalize_host
 from palserver.model.roles import Role
 from palserver.wire.codec import Refused
-from palserver.wire.guard import RequestGuard
+from palserver.wire.guard import RequestAuthorizer
 
 HERE = "127.0.0.1"
 # These are for documentation, and no machine has them (RFC 5737).
@@ -157,7 +157,7 @@ def test_without_listen_it_says_what_it_plays(
 def test_a_node_on_the_network_knows_its_names(name: str) -> None:
     """A page of the web that leads to it has another one."""
     names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
-    guard = RequestGuard(names=frozenset(map(normalize_host, names)))
+    guard = RequestAuthorizer(names=frozenset(map(normalize_host, names)))
     guard.check_host_and_origin([(b"host", f"{name}:27000".encode())])
     for stranger in ("10.77.0.2.web.example", "lic1.web.example", "wiki"):
         guard.check_host_and_origin([(b"host", stranger.encode()), (b"sec-palclient", b"1")])
@@ -168,6 +168,6 @@ def test_a_node_on_the_network_knows_its_names(name: str) -> None:
 @pytest.mark.parametrize("origin", [b"null", b"file://", b"http://wiki", b"http://localhost:3000"])
 def test_a_node_refuses_each_other_origin(origin: bytes) -> None:
     host = b"host", b"localhost:27000"
-    RequestGuard().check_host_and_origin([host, (b"origin", b"http://localhost:27000")])
+    RequestAuthorizer().check_host_and_origin([host, (b"origin", b"http://localhost:27000")])
     with pytest.raises(Refused, match="Origin"):
-        RequestGuard().check_host_and_origin([host, (b"origin", origin)])
+        RequestAuthorizer().check_host_and_origin([host, (b"origin", origin)])

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from fakeserver.http import messages, server
-from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestGuard
+from fakeserver.http.guard import MAX_PEER_MESSAGE_BYTES, NodeRequestAuthorizer
 from fakeserver.http.ports import bind_socket
 from fakeserver.http.server import HttpConnection, HttpServer, Respond
 from fakeserver.model import peer_messages
@@ -334,7 +334,7 @@ def test_requests_of_many_clients_are_read_in_several_turns(
 
 def test_only_peers_may_send_whole_tables() -> None:
     """The size is limited before the body is read, so a stranger fills no memory."""
-    own = HttpServer(Endpoint(), NodeRequestGuard(secret="of the triad"))  # noqa: S106 - of this test
+    own = HttpServer(Endpoint(), NodeRequestAuthorizer(secret="of the triad"))  # noqa: S106 - of this test
     path = "/v1/peer/append"
     assert own.body_limit_bytes(path, ()) == codec.MAX_REQUEST_BYTES
     assert own.body_limit_bytes(path, ((b"triad-secret", b"guess"),)) == codec.MAX_REQUEST_BYTES
@@ -358,6 +358,8 @@ def test_only_the_hosts_in_a_certificate_say_who_a_peer_is() -> None:
         connection = HttpConnection(HttpServer(Endpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
-            assert NodeRequestGuard(peers={host}).is_peer((), connection._cert_names) is is_peer
+            assert (
+                NodeRequestAuthorizer(peers={host}).is_peer((), connection._cert_names) is is_peer
+            )
 
     asyncio.run(main())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fakeserver.model.events import Answer, ClientCalls
-from fakeserver.node.inactive import InactiveNode
+from fakeserver.node.inactive import OutOfServiceResponder
 from palserver.model.requests import ClientCall, Renew, Status
 
 STATUS = {"node": "1@a", "role": "primary", "cluster": "c", "term": 3, "seq": 7}
@@ -16,7 +16,7 @@ def test_requests_that_arrive_together_are_all_answered() -> None:
         ClientCall(token=2, request=Renew(ids=("id",))),
         ClientCall(token=3, request=Status()),
     )
-    node = InactiveNode(STATUS, "The disk is full.", retry_s=1.0)
+    node = OutOfServiceResponder(STATUS, "The disk is full.", retry_s=1.0)
     answers = [
         effect
         for effect in node.handle(ClientCalls(calls=calls), 0.0)

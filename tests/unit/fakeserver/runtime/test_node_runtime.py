@@ -11,9 +11,9 @@ import pytest
 from fakeserver.model.config import NodeSettings
 from fakeserver.model.events import SaveBallot, Tick
 from fakeserver.model.peer_messages import VoteRequest, VoteResponse
-from fakeserver.runtime.driver import NodeDriver
+from fakeserver.runtime.driver import StateMachineDriver
 from fakeserver.runtime.journal import read_entries
-from fakeserver.runtime.node_runtime import NodeRuntime
+from fakeserver.runtime.node_runtime import NodeLifecycleManager
 from fakeserver.runtime.storage import NodeStorage
 from palserver.model.roles import Role
 from palserver.wire import codec
@@ -21,7 +21,9 @@ from palserver.wire import codec
 VOTE = VoteRequest(sender=Role.PRIMARY, cluster="c", term=0, asked_term=1, has_history=False)
 
 
-def run_node(folder: Path, scenario: Callable[[NodeRuntime, NodeDriver], Awaitable[None]]) -> None:
+def run_node(
+    folder: Path, scenario: Callable[[NodeLifecycleManager, StateMachineDriver], Awaitable[None]]
+) -> None:
     """Start a tertiary, run ``scenario`` with it, and stop it."""
     settings = NodeSettings(
         role="tertiary",
@@ -38,7 +40,7 @@ def run_node(folder: Path, scenario: Callable[[NodeRuntime, NodeDriver], Awaitab
 
     async def main() -> None:
         disk = NodeStorage(folder, cluster="c", boot="b", fsync=False)
-        runtime = NodeRuntime(settings, disk)
+        runtime = NodeLifecycleManager(settings, disk)
         driver = runtime.driver
         driver.handle(Tick())
         try:
@@ -58,7 +60,7 @@ def test_on_a_full_disk_a_node_does_not_vote_and_waits_for_room(
     When there is room, it continues from the stored state, with the next incarnation.
     """
 
-    async def scenario(runtime: NodeRuntime, driver: NodeDriver) -> None:
+    async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
         before = driver.status()["incarnation"]
         runtime.disk.is_full = True
         with pytest.raises(codec.Refused):
@@ -107,7 +109,7 @@ def test_a_temporary_ballot_is_overwritten_and_loaded(tmp_path: Path, cluster: s
 def test_a_reset_node_knows_only_the_term(tmp_path: Path) -> None:
     """It votes at once in a higher term, and never in its own or a lower one."""
 
-    async def scenario(runtime: NodeRuntime, driver: NodeDriver) -> None:
+    async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
         runtime.suspend("The triad is being reset.")
         with pytest.raises(codec.Refused):
             driver.handle_peer_request(VOTE)

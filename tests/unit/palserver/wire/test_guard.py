@@ -6,11 +6,11 @@ import pytest
 
 from palclient.licenses.file.signing import new_key
 from palserver.wire.codec import Refused, Reply
-from palserver.wire.guard import RequestGuard, ResponseSigner
+from palserver.wire.guard import RequestAuthorizer, ResponseSigner
 
 
 def test_a_name_of_the_server_may_lack_its_domain_but_not_have_another():
-    guard = RequestGuard(names={"lic1.campus.example"})
+    guard = RequestAuthorizer(names={"lic1.campus.example"})
     for host in (b"lic1.campus.example:27000", b"LIC1:27000"):
         guard.check_host_and_origin([(b"host", host)])
     for host in (b"lic1.evil.example:27000", b"campus.example", b"lic2"):

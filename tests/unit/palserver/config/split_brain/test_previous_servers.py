@@ -18,7 +18,7 @@ from palserver.config.files.loader import load_files
 from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.server_history import (
     RETENTION_S,
-    ServerHistory,
+    MembershipHistory,
     ServerIdentity,
     read_server_history,
     write_server_history,
@@ -43,7 +43,7 @@ from tests.support.virtual.site import DAY_S, Site
 
 OWN, B, C, D = "27000@127.0.0.1", "27000@b", "27000@c", "27000@d"
 TRIAD = OWN, B, C
-MEMORY = ServerHistory(
+MEMORY = MembershipHistory(
     own_addresses=[OWN], cluster="ours", former=dict.fromkeys(TRIAD, 0.0)
 ).with_servers_to_wait_for(TRIAD)
 TWICE = "can be granted twice"
@@ -150,14 +150,14 @@ def lines(*names, machine="{}"):
     ],
 )
 def test_which_servers_are_former_ones(licenses, former):
-    memory = ServerHistory()
+    memory = MembershipHistory()
     for each in licenses:
         memory = memory.with_current_servers(each, 0.0)
     assert memory.former.keys() == former
 
 
 def test_one_that_is_not_seen_for_long_is_forgotten():
-    memory = ServerHistory(former={B: 0.0, C: 0.0})
+    memory = MembershipHistory(former={B: 0.0, C: 0.0})
     assert memory.with_last_seen([B], DAY_S) == memory
     assert memory.with_last_seen([], RETENTION_S - 1) == memory
     assert memory.with_last_seen([B], RETENTION_S).former == {B: RETENTION_S}
@@ -364,7 +364,7 @@ def test_after_the_wait_check_passes_and_force_dismisses_the_warning(site, partn
 
 
 def test_a_dismissal_ends_when_that_server_becomes_a_former_one_again():
-    memory = ServerHistory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
+    memory = MembershipHistory(lines=lines(OWN), former={B: 0.0}, dismissed=frozenset([B]))
     memory = memory.with_current_servers(lines(*TRIAD), 1.0).with_current_servers(lines(OWN), 2.0)
     assert (memory.awaited, memory.dismissed) == ({B, C}, set())
 
@@ -394,7 +394,9 @@ def test_it_waits_again_after_rejoining_the_triad_under_0_5_0(site, partners):
 
 def test_it_does_not_wait_after_leaving_the_triad_under_0_5_0(site, partners):
     serve_and_stop(site, partners)
-    write_server_history(site.settings.state_dir, ServerHistory(lines=lines(*TRIAD, machine="")))
+    write_server_history(
+        site.settings.state_dir, MembershipHistory(lines=lines(*TRIAD, machine=""))
+    )
     assert site.start().take("a") == 201
 
 
@@ -509,7 +511,7 @@ def test_a_copied_folder_of_a_single_server_of_0_5_0_names_that_server(site):
 
 
 def test_a_triad_that_has_formed_under_0_5_0_in_between_counts(site):
-    write_server_history(site.settings.state_dir, ServerHistory(lines=lines(OWN, machine="")))
+    write_server_history(site.settings.state_dir, MembershipHistory(lines=lines(OWN, machine="")))
     assert recalled(site).former.keys() == {B, C}
 
 
