@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import NoReturn
 
 import httpx
@@ -33,7 +33,6 @@ from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import extract_node_info
 from fakeserver.node.node import NodeStateMachine
 from palclient.formats.servername import parse_servername
-from palclient.models import Endpoint
 from palserver.model.requests import ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
@@ -71,12 +70,19 @@ def answer(
     # These servers never listen. They only decode requests and encode responses.
     http_servers = {role: HttpServer(_MockRequestHandler(triad, role)) for role in Role}
     standbys = tuple(zip(Role, servername.endpoints, strict=True))[1:] if servers else ()
+
+    def find_role(url: httpx.URL) -> Role:
+        for role, endpoint in standbys:
+            if endpoint.host.lower() == url.host and (endpoint.port or url.port) == url.port:
+                return role
+        return Role.PRIMARY
+
     # The nodes are not thread-safe, and clients call a blocking transport on several threads.
     lock = threading.Lock()
 
     def respond(request: httpx.Request) -> httpx.Response:
         """Route a mocked request to the node at its URL, which defaults to the master."""
-        target = _find_role(request.url, standbys)
+        target = find_role(request.url)
         responses: list[codec.Reply] = []
         with lock:
             http_servers[target].handle_request(_convert_request(request), responses.append)
@@ -86,14 +92,6 @@ def answer(
         return response_class(response.status, headers=response.headers, content=content)
 
     return respond
-
-
-def _find_role(url: httpx.URL, standbys: Iterable[tuple[Role, Endpoint]]) -> Role:
-    """Return the role of the standby at ``url``, or the primary for any other address."""
-    for role, endpoint in standbys:
-        if endpoint.host.lower() == url.host and (endpoint.port or url.port) == url.port:
-            return role
-    return Role.PRIMARY
 
 
 class _InMemoryTriad:

@@ -72,7 +72,7 @@ def find_eligible_seats(
 
 def _unlicensed_feature_error(feature: str, config: NodeConfig) -> ApiResponse:
     if feature in config.features_with_unused_lines:
-        detail = f"The license has a line for {feature!r} that the server does not serve. "
+        detail = f"{feature!r} is in the license file, but this server does not serve it. "
         return problem_response("not-served", detail + _SEE_LOG, feature=feature)
     return problem_response(
         "feature-unknown", f"There is no license for the feature {feature!r}.", feature=feature
