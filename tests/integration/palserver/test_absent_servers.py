@@ -111,8 +111,8 @@ def test_a_server_that_holds_back_is_found_also_on_a_default_port(held, monkeypa
     """It answers no question about its usage."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [held.port])
     for found in asked(held.port), asked(None):
-        assert (found.blocked_standalone, found.serving_standalone) == ({"old"}, set())
-    assert asked(None, features=["G"]).blocked_standalone == set()
+        assert (found.suspended_standalone, found.serving_standalone) == ({"old"}, set())
+    assert asked(None, features=["G"]).suspended_standalone == set()
 
 
 def test_the_console_of_a_waiting_server_names_the_cause_once(held):

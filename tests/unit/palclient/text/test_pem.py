@@ -106,7 +106,7 @@ def test_a_server_names_what_is_wrong_with_its_certificate_or_key(tmp_path):
         "PKCS #12": (b"\x30\x82\x09\x00\x02\x01\x03", key),
         "damaged": (chain + chain[:99], key),
         "larger than 4 MiB": (chain, bytes(SIZE_LIMIT_BYTES + 1)),
-        "that of the first certificate": (chain, trustme.CA().private_key_pem.bytes()),
+        "match the first certificate": (chain, trustme.CA().private_key_pem.bytes()),
     }.items():
         paths = tmp_path / "chain", tmp_path / "key"
         for path, content in zip(paths, contents, strict=True):
