@@ -423,10 +423,11 @@ def _explain_rollback(result: MasterUnavailableResult) -> tuple[str, str]:
 
 
 def _any_server_gave_cause(result: MasterUnavailableResult) -> bool:
-    return any(
-        probe.outcome in {"no-quorum", "electing"} and has_specific_cause(probe.detail)
-        for probe in _list_last_responses(result.probes)
-    )
+    return any(map(_gives_cause, _list_last_responses(result.probes)))
+
+
+def _gives_cause(probe: Probe) -> bool:
+    return probe.outcome in {"no-quorum", "electing"} and has_specific_cause(probe.detail)
 
 
 def _list_last_responses(probes: tuple[Probe, ...]) -> list[Probe]:
@@ -481,8 +482,9 @@ def _format_servers(probes: tuple[Probe, ...]) -> list[str]:
         group_endpoints, group_attempts = groups.setdefault(group_key, ([], []))
         group_endpoints.append(endpoint)
         group_attempts += attempts
+    shown_causes: dict[str, Endpoint] = {}
     return [
-        f"  {_format_endpoints(endpoints)}: {_summarize_attempts(attempts)}"
+        f"  {_format_endpoints(endpoints)}: {_summarize_attempts(attempts, shown_causes)}"
         for endpoints, attempts in groups.values()
     ]
 
@@ -494,10 +496,15 @@ def _format_endpoints(endpoints: list[Endpoint]) -> str:
     return f"{endpoints[0].host}, {len(ports)} ports from {min(ports)} to {max(ports)}"
 
 
-def _summarize_attempts(attempts: list[Probe]) -> str:
+def _summarize_attempts(attempts: list[Probe], shown_causes: dict[str, Endpoint]) -> str:
+    """Describe one server's attempts. ``shown_causes`` collects causes, to print each only once."""
     example = _pick_most_informative(attempts)
     count = sum(probe.times for probe in attempts)
     detail = f" ({example.detail})" if example.detail else ""
+    if _gives_cause(example):
+        first_server = shown_causes.setdefault(example.detail, example.endpoint)
+        if first_server != example.endpoint:
+            detail = f" (same cause as {first_server})"
     times = f", asked {count} times" if count > 1 else ""
     return f"{example.outcome} after {example.took_s:.2f} s{detail}{times}"
 

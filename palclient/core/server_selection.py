@@ -530,8 +530,12 @@ class MasterSearch:
             # The request may still have been executed, because servers report provisional cluster
             # IDs until their first election.
             self.may_have_been_executed |= not isinstance(reply, ErrorReply) or reply.may_have_acted
-            detail = f"{reply.sender.node} belongs to another triad"
-            self._discard_reply(attempt, now, "another cluster", detail)
+            if isinstance(reply, ErrorReply) and not reply.sender.term and not topology.term:
+                # Both IDs are provisional, so the server's own error is the real cause.
+                self._discard_reply(attempt, now, reply.name, reply.description)
+            else:
+                detail = f"{reply.sender.node} belongs to another triad"
+                self._discard_reply(attempt, now, "another cluster", detail)
             response.discard_connection()
             return None
         self._cancel_other_ports(index)

@@ -131,6 +131,8 @@ def _is_conclusive(finding: ServerNameFinding, topology: Topology) -> bool:
         # license. It is only a duplicate entry if they also report the same name.
         names = [node.name for node in topology.nodes]
         return names.count(names[finding.position]) > 1
+    if finding.mismatch is MismatchKind.OTHER_TRIAD:
+        return topology.term > 0  # Cluster IDs are provisional until the first election.
     return finding.mismatch is not MismatchKind.NO_ANSWER
 
 

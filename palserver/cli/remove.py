@@ -51,7 +51,7 @@ def execute(arguments: argparse.Namespace) -> None:
         print(error, file=sys.stderr)
     if not result["removed"]:
         advice = _suggest_holders(result["similar"][:MAX_SUGGESTIONS])
-        raise PalError(f"{target} holds no seat of {feature}.", advice=advice)
+        raise PalError(f"User {target} holds no seat of the feature {feature}.", advice=advice)
     if arguments.json:
         print(json.dumps(result))
         return

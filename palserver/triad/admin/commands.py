@@ -283,8 +283,9 @@ class TriadCommandHandler(AdminCommandHandler):
             log.warning("%s", " ".join(failures))
             raise PalError(
                 "\n".join([*failures, *(f"Warning: {text}" for text in warnings)]),
-                advice="This server has reloaded its files. If the other server is stopped, it will"
-                " load its files when it starts. Otherwise, run `palclient doctor` and retry.",
+                advice="This server has reloaded its files. A stopped server loads them when it"
+                " starts. Running servers are contacted through etcd, so check it with"
+                " `palclient doctor` and retry.",
             )
         return local_result | {"warnings": warnings}
 

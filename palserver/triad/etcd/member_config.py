@@ -55,7 +55,7 @@ def build_members(hosts: Sequence[str], port: int = DEFAULT_PORT) -> list[EtcdMe
         advice = (
             "A single server does not need etcd. Ask the publisher if you need a triad license."
         )
-        raise ConfigError(f"The license has {len(hosts)} SERVER lines, not 3.", advice=advice)
+        raise ConfigError(f"A triad needs 3 SERVER lines, found {len(hosts)}.", advice=advice)
     members: list[EtcdMember] = []
     for host in [raw_host.strip("[]").lower() for raw_host in hosts]:
         if host == "this_host" or not re.fullmatch(r"[\w:][\w.:-]*", host, re.ASCII):

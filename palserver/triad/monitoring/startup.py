@@ -32,4 +32,7 @@ class StartupGracePeriod:
 
     def on_formed(self) -> None:
         """Shorten the grace period, now that all three servers have joined."""
+        if self._has_logged_wait:
+            self._has_logged_wait = False
+            log.info("All three servers have joined the triad.")
         self._deadline = min(self._deadline, clock.elapsed_s() + SETTLE_S)

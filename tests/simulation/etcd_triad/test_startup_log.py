@@ -50,6 +50,7 @@ def test_machines_that_start_one_by_one_log_no_warnings(stopped, logged):
         wait(stopped, 10)
     wait(stopped, STARTUP_GRACE_S)
     assert sorted(states(stopped)) == WHOLE
+    assert any("have joined" in line for line in logged["info"])
     assert [line for line in logged["warning"] if "Two servers are on" not in line] == []
 
 

@@ -1,5 +1,6 @@
 """Errors, ``status`` and ``doctor`` advise by the server's cause and by the size of the site."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -140,3 +141,15 @@ def test_servername_is_not_blamed_for_servers_that_have_not_joined(terms, reason
     failure = Diagnosis(checks=run_checks(without_quorum(terms))).first_failure
     assert failure.reason == reason
     assert "SERVERNAME" not in failure.advice
+
+
+def test_a_checkout_from_a_new_triad_reports_its_cause_once():
+    triad = ScriptedTriad(servers=SERVERS)
+    part = refusing(quorum=False, cause=CAUSE)
+    triad.parts = [replace(part, term=0, cluster=f"provisional-{n}") for n in range(3)]
+    with pytest.raises(NoQuorum) as caught:
+        triad.checkout(timeout_s=2)
+    text = str(caught.value)
+    assert (text.count(CAUSE), text.count("same cause")) == (1, 2)
+    assert "SERVERNAME" not in text
+    assert caught.value.advice.startswith("Fix the problem")
