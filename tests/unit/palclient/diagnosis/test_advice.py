@@ -7,6 +7,8 @@ import pytest
 
 from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
 from palclient.cli.status import _explain_no_master, _print_status, _print_warnings
+from palclient.core.servername_check import check_topology
+from palclient.core.topology import new_topology
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.diagnosis.doctor import Diagnosis
@@ -153,3 +155,14 @@ def test_a_checkout_from_a_new_triad_reports_its_cause_once():
     assert (text.count(CAUSE), text.count("same cause")) == (1, 2)
     assert "SERVERNAME" not in text
     assert caught.value.advice.startswith("Fix the problem")
+
+
+@pytest.mark.parametrize("term, finding_count", [(0, 0), (1, 1)])
+def test_another_cluster_id_is_a_mistake_only_after_an_election(term, finding_count):
+    topology = new_topology(find_servername(servers=SERVERS).servername)
+    nodes = tuple(
+        replace(node, name=str(node.endpoint), other_cluster=other)
+        for node, other in zip(topology.nodes, (None, None, "two"), strict=True)
+    )
+    findings = check_topology(replace(topology, nodes=nodes, cluster="one", term=term))
+    assert len(findings) == finding_count
