@@ -46,13 +46,13 @@ def test_keys_come_to_a_released_triad_one_server_at_a_time(tmp_path):
         install(TODAY, secondary, tertiary)
         secondary.command += ["--access-keys", keys]
         assert triad.start() is primary
-        held = triad.take(user="ann").body["id"]
+        held = triad.take(user="alice").body["id"]
         wait_until(lambda: "access keys differ" in secondary.warnings(), "it warns", LIMIT_S)
-        wait_until(lambda: "ann" in Visitor(tertiary).read(), "all may see the seats", LIMIT_S)
+        wait_until(lambda: "alice" in Visitor(tertiary).read(), "all may see the seats", LIMIT_S)
 
         primary.kill()
         assert triad.wait_until_serving() is secondary
         assert (triad.renews(held), triad.take().status) == (True, 401)
         # It has no keys itself, but the master would not tell this visitor.
         page = Visitor(tertiary).read()
-        assert ("ann" in page, "Log in to see" in page) == (False, True)
+        assert ("alice" in page, "Log in to see" in page) == (False, True)

@@ -72,16 +72,16 @@ def test_a_new_standby_has_its_console_beside_released_servers(tmp_path):
         primary, _, tertiary = triad.nodes
         install(TODAY, tertiary)
         assert triad.start() is primary
-        held = triad.take(user="ann").body["id"]
-        wait_until(lambda: "ann" in seats(tertiary), "the standby shows ann", LIMIT_S)
+        held = triad.take(user="alice").body["id"]
+        wait_until(lambda: "alice" in seats(tertiary), "the standby shows alice", LIMIT_S)
         assert b"older palserver" in set_password(tertiary).stderr
         admin = Visitor(tertiary)
         admin.log_in()
         assert "It runs an older palserver" in admin.read("/console/events")
-        assert "ann" in admin.read("/console/usage")
+        assert "alice" in admin.read("/console/usage")
         earlier = admin.read("/console/usage", until="2020-01-01", since="2020-01-01")
-        assert ("ann" in earlier, "usage is incomplete" in earlier) == (False, True)
-        assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
+        assert ("alice" in earlier, "usage is incomplete" in earlier) == (False, True)
+        assert admin.submit("/console/free", feature="F", user="alice", host="pc7").status == 200
         assert not triad.renews(held)
         triad.write_license(F="permanent 9", G="permanent 1")
         assert "F: 9 seats" in admin.read("/console/reread")
