@@ -252,7 +252,7 @@ class User:
         raise AssertionError(f"Tab does not reach {label}: {self.child.said}")
 
     def picks(self, path, meanwhile="pass"):
-        """Run the code ``meanwhile``, and type a path into the toolkit's file chooser."""
+        """Run the code ``meanwhile``, and enter a path in the toolkit's file chooser."""
         search = ("search", "--sync", "--onlyvisible", "--name", "^Choose license file$")
         self._run("xdotool", *search, "windowfocus", "--sync")
         while self.shown["focus"] is not None:
@@ -260,7 +260,13 @@ class User:
         # The thread that reads this line runs meanwhile, and so does that of the renewals.
         self.child.send_line(f"{meanwhile}; print('alive', flush=True)")
         self.child.wait_for("alive")
-        self._run("xdotool", "type", "--", str(path))
+        if self.toolkit == "Tk":
+            self._run("xdotool", "type", "--", str(path))
+        else:
+            # On a busy machine, Qt may open a parent directory if the path is typed key by key.
+            self.waits_for("isinstance(application.focusWidget(), QtWidgets.QLineEdit)", True)
+            self.child.send_line(f"application.focusWidget().setText({str(path)!r})")
+            self.waits_for("application.focusWidget().text()", path)
         self.presses("Return")
 
     def pastes(self):
