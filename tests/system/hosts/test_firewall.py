@@ -34,7 +34,7 @@ def open_connections():
 
 # Each request gets a new connection. A burst of threads would leave as many only if no answer
 # came before its last request.
-@patch.object(pool.ConnectionPool, "take", lambda *_: None)
+@patch.object(pool.ConnectionPool, "acquire_idle", lambda *_: None)
 def open_idle_connections():
     for _ in range(2 * connections):
         if open_connections() < connections:
