@@ -76,7 +76,10 @@ def by_pex(folder: Path) -> Path:
     source = folder / "source"
     source.mkdir()
     (source / "program.py").write_text(PROGRAM)
-    run("-m", "pex", ROOT, "-D", source, "-o", target, "-e", "program:main")
+    # Given a directory, pex copies all of it, including the endless device files in build/guest.
+    run("-m", "pip", "wheel", "--quiet", "--no-build-isolation", "--no-deps", "-w", folder, ROOT)
+    (wheel,) = folder.glob("*.whl")
+    run("-m", "pex", wheel, "-D", source, "-o", target, "-e", "program:main")
     return target
 
 
