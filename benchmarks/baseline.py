@@ -1,4 +1,4 @@
-"""This build against an earlier one: ``make bench BASELINE=b1775fb5``.
+"""This build against an earlier one: ``make bench BASELINE=55a01205``.
 
 The variable BASELINE_PYTHON names the Python in which the earlier build is installed.
 """

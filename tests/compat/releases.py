@@ -28,6 +28,7 @@ RELEASES = (
     "4c794396",
     "3781744a",
     "b1775fb5",
+    "55a01205",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -45,6 +46,9 @@ KEY_RELEASES = RELEASES[5:]
 
 FORMER_SERVER_RELEASES = RELEASES[6:]
 """Those whose servers remember the servers of an earlier license."""
+
+CHECKPOINT_RELEASES = RELEASES[8:]
+"""Those that write checkpoints to a managed etcd, and have the module ``pytest_palclient``."""
 
 COMPARED_RELEASES = (*RELEASES[:4], RELEASES[-1])
 """Those whose outputs are compared with today's, which takes long.
@@ -92,6 +96,8 @@ TODAY = Source(ROOT)
 def released(commit):
     """Return the source of a release. Without its commit, fail in CI and skip elsewhere."""
     packages = ["palclient", "fakeserver"] + ["palserver"] * (commit in SERVER_RELEASES)
+    if commit in CHECKPOINT_RELEASES:
+        packages.append("pytest_palclient.py")
     folder = _unpack(commit, packages, commit)
     # Otherwise Python would find today's packages, and compare them with themselves.
     assert (folder / "palclient" / "__init__.py").exists()
