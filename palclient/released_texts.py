@@ -1,11 +1,16 @@
 """The released gettext IDs of reworded texts, which keep existing catalogs working.
 
-When you reword a text in ``translate`` or ``mark``, add an entry and keep its placeholders.
+When you reword a text in ``translate`` or ``mark``, add an entry and keep its placeholders. Leave
+any existing entry in place: the entries of a text that was reworded twice form a chain.
 """
 
-# Current text -> the ID that a release used for it. Grouped by the module of the current text.
+# Text -> the ID that an earlier release used for it. Grouped by the module of the current text.
 RELEASED_IDS = {
     # user_messages.py, errors.py
+    "Your administrator has revoked your license for {feature}. Save your work, and try again.": (
+        "Your administrator has taken back your license for {feature}. Save your work, and start"
+        " the program again."
+    ),
     (
         "An access key is required to use {feature}, and this computer's key is missing or"
         " incorrect. Ask your administrator for the key."
@@ -254,6 +259,10 @@ RELEASED_IDS = {
         "A computer that stays offline can get a license by mail: send its ID to your supplier."
     ),
     # dialog/services/lease_snapshot.py
+    (
+        "Your administrator has revoked your license for {feature}. Close this window, save your"
+        " work, and then try again."
+    ): "Your administrator has revoked your license for {feature}.",
     "Your administrator has revoked your license for {feature}.": (
         "Your administrator has taken back your license for {feature}."
     ),
@@ -288,6 +297,21 @@ RELEASED_IDS = {
         " new license."
     ),
     # dialog/pages/
+    "All licenses are in use": "No license is free",
+    "No license is available to you right now": "No license is free",
+    "Could not get a license": "You cannot get a license",
+    "Waiting for the license server": "The license server is not available",
+    "You can wait until a license for {feature} becomes available.": (
+        "All licenses for {feature} are in use. Try again when one is free."
+    ),
+    "The program will continue as soon as a license for {feature} becomes available.": (
+        "All licenses for {feature} are in use. The program will continue as soon as one becomes"
+        " available."
+    ),
+    (
+        "When you ask for help, use the button below to copy a technical report, and paste it"
+        " into your message."
+    ): "Include the details when you ask for help.",
     "After that, the program will get its license from your license server.": (
         "Afterwards the program gets its license from your license server."
     ),
@@ -399,3 +423,10 @@ RELEASED_IDS = {
         "The license file does not respond. Check your network connection, and try again."
     ),
 }
+
+
+def list_message_ids(text: str) -> list[str]:
+    """Return ``text``, followed by its wordings in earlier releases, newest first."""
+    if text not in RELEASED_IDS:
+        return [text]
+    return [text, *list_message_ids(RELEASED_IDS[text])]

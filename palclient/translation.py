@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from palclient.released_texts import RELEASED_IDS
+from palclient.released_texts import list_message_ids
 
 DOMAIN = "palclient"
 
@@ -42,14 +42,14 @@ def mark(text: str) -> str:
 def translate(text: str, /, **values: object) -> str:
     """Return the translation of ``text``, with ``values`` substituted for its placeholders.
 
-    If the catalog has no entry for ``text``, fall back to the message's wording in an earlier
-    release (its old msgid), and finally to the untranslated text.
+    If the catalog has no entry for ``text``, fall back to the message's wordings in earlier
+    releases (its old msgids), newest first, and finally to the untranslated text.
     """
-    translated = _look_up(text)
-    if translated is None and text in RELEASED_IDS:
-        old_msgid = RELEASED_IDS[text]
-        translated = _look_up(old_msgid)
-    if translated is None:
+    for message_id in list_message_ids(text):
+        translated = _look_up(message_id)
+        if translated is not None:
+            break
+    else:
         return text.format(**values)
     try:
         return translated.format(**values)

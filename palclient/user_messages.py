@@ -96,8 +96,7 @@ WAS_IDLE = mark("The license was released because the program was not used for a
 LOSSES = {
     **DENIALS,
     "id-returned": mark(
-        "Your administrator has taken back your license for {feature}. Save your work, and start"
-        " the program again."
+        "Your administrator has revoked your license for {feature}. Save your work, and try again."
     ),
     "not-running": mark(
         "The license for {feature} could not be renewed because the program was unresponsive or"

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from palclient import install_translation
-from palclient.released_texts import RELEASED_IDS
+from palclient.released_texts import RELEASED_IDS, list_message_ids
 from palclient.translation import translate
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, TODAY, released
 from tests.compat.words import marked_texts, message_ids
@@ -50,9 +50,18 @@ def test_the_catalog_of_the_latest_release_translates_each_text():
     assert untranslated == NEW_TEXTS, "Add each reworded text to palclient/released_texts.py."
 
 
+@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("b1775fb5") :])
+def test_catalogs_since_0_7_0_lose_no_translation(commit):
+    released_ids = message_ids(released(commit))
+    install_translation(Catalog(released_ids))
+    used_ids = {show(text)[1:-1] for text in marked_texts(TODAY)}
+    assert released_ids - used_ids == set()
+
+
 def test_each_entry_maps_a_current_text_to_a_released_id_with_the_same_placeholders():
     released_ids = set().union(*(message_ids(released(commit)) for commit in DESKTOP_RELEASES))
-    assert not RELEASED_IDS.keys() - marked_texts(TODAY)
+    reachable_ids = set().union(*map(list_message_ids, marked_texts(TODAY)))
+    assert not RELEASED_IDS.keys() - reachable_ids
     assert not set(RELEASED_IDS.values()) - released_ids
     for text, released_id in RELEASED_IDS.items():
         assert placeholders(text) == placeholders(released_id), text
@@ -72,5 +81,15 @@ def test_without_a_translation_the_current_english_text_is_shown(catalog):
 def test_the_default_catalog_also_falls_back(monkeypatch):
     catalog = Catalog(set(RELEASED_IDS.values()) - RELEASED_IDS.keys())
     monkeypatch.setattr(gettext, "dgettext", lambda _domain, text: catalog.gettext(text))
-    for text, released_id in RELEASED_IDS.items():
-        assert show(text) == f"<{released_id}>"
+    for text in RELEASED_IDS:
+        assert show(text) == f"<{list_message_ids(text)[-1]}>"
+
+
+def test_text_reworded_twice_uses_newest_translation():
+    oldest = "Your administrator has taken back your license for {feature}."
+    previous = "Your administrator has revoked your license for {feature}."
+    current = f"{previous} Close this window, save your work, and then try again."
+    install_translation(Catalog({oldest}))
+    assert show(current) == f"<{oldest}>"
+    install_translation(Catalog({oldest, previous}))
+    assert show(current) == f"<{previous}>"

@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from palclient.released_texts import RELEASED_IDS
+from palclient.released_texts import list_message_ids
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
 
@@ -42,8 +42,7 @@ def lost_words(source, package):
 def lost_messages(source, commit, upgrade_page):
     """Return the message ids of a release that are gone, and not in backticks on the page."""
     page = " ".join(upgrade_page.replace("\\|", "|").split())
-    kept = marked_texts(source)
-    kept = kept | {RELEASED_IDS[text] for text in kept & RELEASED_IDS.keys()}
+    kept = set().union(*map(list_message_ids, marked_texts(source)))
     gone = message_ids(released(commit)) - kept
     return {text for text in gone if f"`{' '.join(text.split())}`" not in page}
 

@@ -179,7 +179,10 @@ def _build_help_page(context: PageRenderState) -> Page:
     return Page(
         state=context.state,
         heading=translate("Help with your license"),
-        text=translate("Include the details when you ask for help."),
+        text=translate(
+            "When you ask for help, use the button below to copy a technical report, and paste it"
+            " into your message."
+        ),
         contacts=(*context.build_computer_id_rows(), *_build_support_rows(context.product)),
         default=ButtonAction.COPY_DETAILS,
         shows_back_button=True,

@@ -33,6 +33,12 @@ _HEADINGS_BY_CAUSE = {
     "ended": mark("Your license has ended"),
     "version": mark("You need an upgrade"),
 }
+_POOL_FULL_TEXTS = {
+    PageKind.POOL_FULL: mark("You can wait until a license for {feature} becomes available."),
+    PageKind.QUEUED: mark(
+        "The program will continue as soon as a license for {feature} becomes available."
+    ),
+}
 # A license that was rejected for one of these causes may be accepted on the next attempt.
 _TRANSIENT_CAUSES = ("clock", "state", "not-started")
 
@@ -87,7 +93,7 @@ def build_no_response_page(context: PageRenderState) -> Page:
     page = Page(
         state=context.state,
         icon="warning",
-        heading=translate("The license server is not available"),
+        heading=translate("Waiting for the license server"),
         text=format_user_message(context.error, context.product.name),
         is_busy=True,
         status=translate("Still trying {servers}", servers=servers) if servers else "",
@@ -131,23 +137,23 @@ def build_server_form_page(context: PageRenderState) -> Page:
 def build_pool_full_page(context: PageRenderState) -> Page:
     """Build the page that lists who is using the seats, with the queue position if waiting."""
     assert isinstance(context.error, SeatsTaken)
+    if context.error.reason == "seats-taken":
+        heading = translate("All licenses are in use")
+        text = translate(_POOL_FULL_TEXTS[context.state], feature=context.product.name)
+    else:
+        # Seats may be unused, but they are reserved for others or exceed the user's limit.
+        heading = translate("No license is available to you right now")
+        text = format_user_message(context.error, context.product.name)
     page = Page(
         state=context.state,
-        heading=translate("No license is free"),
-        text=format_user_message(context.error, context.product.name),
+        heading=heading,
+        text=text,
         columns=(translate("User"), translate("Computer"), translate("Since")),
         holders=_build_holder_table(context.holders),
     )
     page = _with_license_alternative(page, context, None, ButtonAction.CHANGE_SERVER)
     if context.state is PageKind.POOL_FULL:
         return replace(page, default=ButtonAction.WAIT)
-    if context.error.reason == "seats-taken":
-        text = translate(
-            "All licenses for {feature} are in use. The program will continue as soon as one"
-            " becomes available.",
-            feature=context.product.name,
-        )
-        page = replace(page, text=text)
     queue = context.queue_position
     if queue is None:
         status = translate("Waiting for a license")
@@ -164,7 +170,7 @@ def build_refused_page(context: PageRenderState) -> Page:
     page = Page(
         state=context.state,
         icon="error",
-        heading=translate("You cannot get a license"),
+        heading=translate("Could not get a license"),
         text=format_user_message(context.error, context.product.name),
     )
     if requires_access_key(context.error):

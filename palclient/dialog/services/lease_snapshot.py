@@ -36,6 +36,10 @@ _MODAL_LOSS_MESSAGES = {
         "The license was lost. Close this window, save your work, and then check your network"
         " connection or ask your administrator."
     ),
+    "id-returned": mark(
+        "Your administrator has revoked your license for {feature}. Close this window, save your"
+        " work, and then try again."
+    ),
     "not-running": mark(
         "The license for {feature} could not be renewed because the program was unresponsive or"
         " suspended, or the computer was asleep. Close this window, save your work, and then try"
@@ -158,13 +162,6 @@ def _format_loss_message(error: LeaseLost, product_name: str) -> str:
     The standard messages say "Save your work", but the window blocks the application, so its
     versions say "Close this window" first.
     """
-    # The server takes a seat back (cause "id-returned") if the user is idle or an admin revokes it.
-    is_revoked = error.cause == "id-returned" and not error.reason.startswith(IDLE_REASON)
-    if is_revoked:
-        # The default message advises a restart, but this window has a retry button instead.
-        return translate(
-            "Your administrator has revoked your license for {feature}.", feature=product_name
-        )
     message = format_user_message(error, product_name)
     # The standard templates (LOSSES) and the window's are both keyed by cause. An unknown cause
     # gets the generic template: ``_for_user``, or the window's entry for "".

@@ -390,7 +390,7 @@ def test_a_user_whose_site_has_the_feature_is_never_told_to_buy(
     sign(server, local_license, Feature("F", seats=1)).take()
     page = reach(begin("F", SKETCH, **local_license.arguments), PageKind.QUEUED, "pc7")
     assert_no_sale(page)
-    assert "All licenses for Sketch" in page.text
+    assert "a license for Sketch" in page.text
 
 
 @pytest.mark.parametrize("served", ["2.0", "1.0"])
@@ -549,7 +549,7 @@ def test_a_seat_that_the_administrator_removed_is_taken_again_only_on_request(be
         assert server.command("remove", "F", user, "--force").returncode == 0
         page = reach(dialog, PageKind.LEASE, "has revoked")
         assert "will not try" in page.status
-        assert page.text == "Your administrator has revoked your license for F."
+        assert "revoked your license for F. Close this window, save your work" in page.text
         dialog.press(ButtonAction.RETRY)
         reach(dialog, PageKind.LEASE, "from your server")
         assert (lease.valid, server.pool()["in_use"]) == (True, 1)

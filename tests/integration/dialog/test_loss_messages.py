@@ -34,7 +34,7 @@ def install():
     install_translation(None)
 
 
-@pytest.mark.parametrize("cause", CAUSES)
+@pytest.mark.parametrize("cause", [*CAUSES, "id-returned"])
 def test_only_the_window_says_to_close_it_first(cause):
     error, text = lose(cause)
     assert "Close this window, save your work" in text

@@ -116,7 +116,7 @@ def test_typed_text_survives_a_change_of_the_settings(start, server, tmp_path):
     user.presses("c")
     user.sees("[lic]")
     user.chooses("Try again")
-    user.sees("not available", server.servername)
+    user.sees("cannot be reached", server.servername)
     user.chooses("Change server...")
     user.sees(f"[{server.servername}]")
     user.presses("z")
