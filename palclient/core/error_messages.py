@@ -134,6 +134,13 @@ UNUSABLE_SERVER_ERRORS = {
         ),
     ),
 }
+# These replace the messages above if only some of the servers are affected.
+NAMED_SERVER_MESSAGES = {
+    FailureKind.NOT_TRUSTED.value: "This computer does not trust the certificate of {servers}",
+    FailureKind.NO_TLS.value: (
+        "{servers} could not be reached over TLS, which the configuration requires"
+    ),
+}
 
 DNS_ADVICE = (
     "This computer cannot resolve {hosts}. Check the spelling and the DNS settings, and whether a"
@@ -301,7 +308,7 @@ def make_unavailable_error(
             # Give both pieces of advice: the other servers may be down, or just unusable from here.
             advice = f"{specific_advice} {advice}"
         else:
-            message = specific_message
+            message = _name_unusable_servers(result, unusable[0]) or specific_message
             advice = specific_advice
     servers = "\n".join(_format_servers(result.probes))
     unique_advice = dict.fromkeys([*_iter_outcome_advice(result.probes), advice])  # Keeps order.
@@ -310,6 +317,14 @@ def make_unavailable_error(
         probes=result.probes,
         advice=" ".join(unique_advice),
     )
+
+
+def _name_unusable_servers(result: MasterUnavailableResult, outcome: str) -> str:
+    """Return a message that names the servers that failed with ``outcome``, or "" if all did."""
+    servers = {str(probe.endpoint): None for probe in result.probes if probe.outcome == outcome}
+    if len(servers) >= result.server_count and not result.responding_nodes:
+        return ""
+    return NAMED_SERVER_MESSAGES.get(outcome, "").format(servers=" and ".join(servers))
 
 
 def _classify_outage(

@@ -286,3 +286,24 @@ def test_an_answer_of_another_kind_is_a_protocol_error() -> None:
     assert isinstance(error, ProtocolError)
     assert "renewal request with an unexpected reply type (QueuedReply)" in str(error)
     assert GrantReply.__name__ not in str(error)
+
+
+@pytest.mark.parametrize("outcome", ["not trusted", "no TLS"])
+@pytest.mark.parametrize("standby_count", [0, 2])
+def test_message_names_only_unusable_server(outcome: str, standby_count: int) -> None:
+    is_up = standby_count > 0
+    others = [
+        probe(host, "not-master" if is_up else "refused", answered=is_up)
+        for host in ("lic1", "lic3")
+    ]
+    result = ended(*others, probe("lic2", outcome), answered=standby_count, master_named=is_up)
+    heading = str(error_messages.make_unavailable_error(request(), result)).splitlines()[0]
+    assert "27000@lic2" in heading
+    assert "lic1" not in heading
+    assert "No license server" not in heading
+
+
+def test_message_names_no_server_when_all_certificates_are_untrusted() -> None:
+    result = ended(*(probe(host, "not trusted") for host in ("lic1", "lic2", "lic3")))
+    error = error_messages.make_unavailable_error(request(), result)
+    assert error.message.startswith("No license server has a certificate")
