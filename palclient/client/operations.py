@@ -19,7 +19,7 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.core.servername_check import check_servername
 from palclient.errors import PalError, TriadUnavailable
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus

@@ -33,7 +33,7 @@ from palclient.core.protocol import (
     NodeInfo,
     read_license_expires,
 )
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.models import Grant, Holder
 from palclient.values import Value, replace
 

@@ -22,11 +22,7 @@ from palclient.core.protocol import (
     Reply,
 )
 from palclient.core.retry import JITTER
-from palclient.core.server_selection import (
-    MasterResponse,
-    MasterUnavailableResult,
-    RequestRoutingContext,
-)
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.events import Waiting
 from palclient.models import Grant
 from palclient.values import Value, replace

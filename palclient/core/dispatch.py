@@ -17,12 +17,8 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
-from palclient.core.server_selection import (
-    MasterResponse,
-    MasterUnavailableResult,
-    RequestRoutingContext,
-    search_master,
-)
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
+from palclient.core.server_selection import search_master
 from palclient.core.topology import is_current, make_observation
 from palclient.values import replace
 

@@ -21,7 +21,7 @@ from palclient.core.protocol import (
     Reply,
     Request,
 )
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.core.servername_check import ServerNameFinding
 from palclient.errors import (
     CheckoutDenied,

@@ -21,7 +21,7 @@ from palclient.core.protocol import (
     format_id,
 )
 from palclient.core.retry import JITTER, RandomSource
-from palclient.core.server_selection import MasterResponse
+from palclient.core.routing import MasterResponse
 from palclient.errors import PalError
 from palclient.events import Event, Lost, Reacquired, Recovered, Returned, Suspect
 from palclient.models import IDLE_REASON, Grant

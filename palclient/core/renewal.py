@@ -32,11 +32,7 @@ from palclient.core.protocol import (
     RenewRequest,
 )
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import (
-    MasterResponse,
-    MasterUnavailableResult,
-    RequestRoutingContext,
-)
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.events import Waiting
 from palclient.values import replace
 

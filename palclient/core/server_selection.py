@@ -22,9 +22,7 @@ turn, after a hint, and as a long poll.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING
 
 from palclient.core.attempt_log import FailedAttemptLog, RequestAttempt
 from palclient.core.attempt_schedule import NodeRetrySchedule
@@ -52,21 +50,17 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
-from palclient.core.retry import JITTER, RandomSource, RetryPolicy
+from palclient.core.retry import JITTER
 from palclient.core.rollback import RollbackDetector
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.core.topology import (
     NodeFailed,
     RollbackCandidate,
     Topology,
-    TopologyTracker,
     is_current,
     make_observation,
 )
-from palclient.models import ROLES, Probe
-from palclient.values import Value, replace
-
-if TYPE_CHECKING:
-    from palclient.client.connection.route import LicenseServerRoute
+from palclient.models import Probe
 
 # Extra time for the runner to report the requests that timed out at the deadline.
 DEADLINE_GRACE_S = 0.05
@@ -77,88 +71,6 @@ CONFIG_CHECKS_PER_TIMEOUT = MIN_STAGGERED_STARTS**2
 # ``on_no_response`` is first called after this long, or as soon as every node has failed.
 NO_RESPONSE_THRESHOLD_S = 1.0
 NO_RESPONSE_POLL_INTERVAL_S = 0.1
-
-
-class RequestRoutingContext(Value):
-    """What a flow needs to send requests: the route, the known master and the retry policy.
-
-    Attributes:
-        ttl_s: The TTL of the client's leases, or None if not yet known.
-        route: The servers to send the requests to, with their transport and access key.
-        get_route: Returns the client's current route to the same servers. It differs from ``route``
-            after a configuration change, such as enabling TLS.
-        on_no_response: Called repeatedly while no master responds; must not block. It returns True
-            if the configuration now lists other servers, which stops the search.
-    """
-
-    tracker: TopologyTracker
-    policy: RetryPolicy
-    random: RandomSource
-    ttl_s: float | None = None
-    route: LicenseServerRoute | None = None
-    get_route: Callable[[], LicenseServerRoute] | None = None
-    on_no_response: Callable[[], bool] | None = None
-
-    def with_current_route(self) -> RequestRoutingContext:
-        """Return a context with the client's current route, or ``self`` if it is unchanged."""
-        if self.get_route is None:
-            return self
-        route = self.get_route()
-        return self if route is self.route else replace(self, route=route, tracker=route.tracker)
-
-
-class MasterUnavailableResult(Value):
-    """The result of a request that no master responded to in time.
-
-    Attributes:
-        probes: The failed attempts.
-        responding_nodes: How many nodes sent any response.
-        master_reported: Whether a response showed that a master exists.
-        may_have_acted: Whether a node may have executed the request despite the failure.
-        is_feature_missing: Whether most nodes' signed licenses do not include the requested
-            feature, and no other node responded.
-        server_count: The number of servers in SERVERNAME.
-        may_be_rolled_back: Whether a stale master responded and no node is in the current term.
-        is_rollback_pending: Whether a majority was seen to follow that master.
-    """
-
-    probes: tuple[Probe, ...]
-    responding_nodes: int
-    master_reported: bool
-    may_have_acted: bool
-    took_s: float
-    now: float
-    is_feature_missing: bool = False
-    server_count: int = len(ROLES)
-    may_be_rolled_back: bool = False
-    is_rollback_pending: bool = False
-
-    @property
-    def is_only_unsigned(self) -> bool:
-        """Whether there were responses, but none with a valid signature and license."""
-        return not self.responding_nodes and any(
-            probe.outcome == FailureKind.NOT_SIGNED.value for probe in self.probes
-        )
-
-
-class MasterResponse(Value):
-    """The current master's response to a request, which may be a refusal.
-
-    Attributes:
-        node: The master's index in SERVERNAME.
-        sent_at: When the request was sent.
-        now: When the response arrived.
-        ids: The checkout IDs sent in a renewal or check-in. A long list may have been truncated.
-        may_have_acted: Whether another copy of the request got no response and may still be
-            executed.
-    """
-
-    reply: Reply
-    node: int
-    sent_at: float
-    now: float
-    ids: tuple[str, ...] = ()
-    may_have_acted: bool = False
 
 
 def search_master(

@@ -19,7 +19,7 @@ from palclient.core.dispatch import send_to_master
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.lease_table import LeaseTable
 from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S, base_attempt_timeout_s
-from palclient.core.server_selection import MasterResponse, RequestRoutingContext
+from palclient.core.routing import MasterResponse, RequestRoutingContext
 from palclient.core.status_request import StatusReply, StatusRequest
 
 # 98 % of the TTL, minus the third that may pass before a renewal is sent.

@@ -18,7 +18,7 @@ from palclient.core import renewal
 from palclient.core.checkout import sleep
 from palclient.core.flow import Flow, Result
 from palclient.core.lease_table import LeaseTable
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.core.ttl_check import check_ttl_flow, min_safe_ttl_s
 from palclient.errors import ClientClosed, PalError
 from palclient.events import Event, Resumed

@@ -15,7 +15,7 @@ from palclient.client.connection.servername_warnings import ServerNameWarningLog
 from palclient.config import Config
 from palclient.core.flow import PendingRequest
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.core.signatures import ResponseVerifier
 from palclient.core.topology import TopologyTracker, new_topology
 from palclient.errors import ConfigError, TriadUnavailable

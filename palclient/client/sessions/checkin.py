@@ -8,7 +8,7 @@ from palclient.core.checkout import CheckinResult, send_checkin
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseTable
 from palclient.core.protocol import MAX_IDS
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.events import Event, Returned
 from palclient.platforms.clock import monotonic
 

@@ -11,7 +11,7 @@ from palclient.core.flow import Flow
 from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, is_same_seat
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.events import Reacquired
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic

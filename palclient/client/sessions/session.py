@@ -21,7 +21,7 @@ from palclient.core import checkout as flows
 from palclient.core.flow import Flow
 from palclient.core.lease_table import STALLED_REASON, LeaseRecord, LeaseTable, OfflineLease
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.core.signatures import ResponseVerifier
 from palclient.core.topology import TopologyTracker
 from palclient.errors import PalError

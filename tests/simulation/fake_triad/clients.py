@@ -29,11 +29,7 @@ from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.renewal import checkin_loop, claim_loop, expiry_loop, renewal_loop
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import (
-    MasterResponse,
-    MasterUnavailableResult,
-    RequestRoutingContext,
-)
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.core.topology import TopologyTracker, new_topology
 from palclient.errors import PalError
 from palclient.events import Event as LeaseEvent

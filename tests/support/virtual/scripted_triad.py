@@ -22,7 +22,7 @@ from palclient.core.checkout import CheckoutProgress, CheckoutResult, CheckoutTi
 from palclient.core.flow import FailureKind, Flow, HttpResponse, PendingRequest, Result
 from palclient.core.protocol import CheckoutRequest, NodeInfo
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import RequestRoutingContext
+from palclient.core.routing import RequestRoutingContext
 from palclient.core.topology import NodeResponded, TopologyTracker, new_topology
 from palclient.events import MasterChanged, Waiting
 from palclient.formats.servername import parse_servername

@@ -15,7 +15,7 @@ from palclient.core.borrowing import ConvertReply, ConvertToLeaseRequest
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import UNAUTHORIZED, ErrorReply
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.errors import PalError
 from palclient.platforms.clock import monotonic
 

@@ -24,7 +24,7 @@ from palclient.core.borrowing import (
 )
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest, ErrorReply
-from palclient.core.server_selection import MasterResponse
+from palclient.core.routing import MasterResponse
 from palclient.errors import PalError
 from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat

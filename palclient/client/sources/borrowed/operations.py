@@ -54,7 +54,7 @@ from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import MAX_IDS, REMOVED, CheckoutRequest
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.errors import (
     ClientClosed,
     ConfigError,

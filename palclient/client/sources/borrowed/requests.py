@@ -21,7 +21,7 @@ from palclient.core.protocol import (
     Request,
 )
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError
 from palclient.platforms.clock import monotonic
 

@@ -8,7 +8,7 @@ import pytest
 
 from palclient.core import error_messages
 from palclient.core.protocol import ErrorReply, GrantReply, QueuedReply, RenewRequest
-from palclient.core.server_selection import MasterUnavailableResult
+from palclient.core.routing import MasterUnavailableResult
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,

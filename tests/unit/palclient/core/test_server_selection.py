@@ -15,7 +15,7 @@ from palclient.core.dispatch import send_to_master
 from palclient.core.flow import FailureKind, PendingRequest, RequestFailure
 from palclient.core.protocol import RenewReply, RenewRequest
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import MasterResponse, MasterUnavailableResult
+from palclient.core.routing import MasterResponse, MasterUnavailableResult
 from palclient.core.topology import NodeFailed
 from palclient.errors import (
     CheckoutTimeout,
