@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from palclient.formats.search_path import (
     find_server_entries,
@@ -10,7 +10,6 @@ from palclient.formats.search_path import (
     replace_entries,
     with_port,
 )
-from palclient.redirect.hosts import matches_host_pattern
 from palclient.redirect.request import ServerNameEditOptions, normalize_servername
 from palclient.redirect.results import FileOutcome, Status, ValueChange, Why, sha256
 from palclient.secrecy import hide_secrets
@@ -32,7 +31,12 @@ def plan_value_change(
         return FileOutcome(
             path=path, status=Status.FAILED, why=Why.UNUSABLE, reason=str(error), old=value
         )
-    selected = {index: servers[index] for index in sorted(set(_select_servers(servers, request)))}
+    in_old_lists = set(_find_old_lists(servers, request.old_values))
+    selected = {
+        index: entry
+        for index, entry in servers.items()
+        if request.matches(entry, is_in_old_list=index in in_old_lists)
+    }
     if selected:
         new_value = replace_entries(value, _compute_replacements(selected, request))
         if new_value == value:
@@ -71,16 +75,11 @@ def hash_value(text: str) -> str:
     return sha256(text.encode("utf-8", "surrogatepass"))
 
 
-def _select_servers(servers: dict[int, str], request: ServerNameEditOptions) -> Iterator[int]:
-    """Yield the indexes of the server entries that match the user's filters, possibly repeated."""
-    if not request.has_filter:
-        yield from servers
-    for index, entry in servers.items():
-        if any(matches_host_pattern(entry, pattern) for pattern in request.from_hosts):
-            yield index
+def _find_old_lists(servers: dict[int, str], old_values: Iterable[str]) -> Iterator[int]:
+    """Yield the indexes of the server entries that make up a ``--from`` search path."""
     indexes = list(servers)
     entries = [normalize_servername(entry) for entry in servers.values()]
-    for old_value in request.old_values:
+    for old_value in old_values:
         # A --from value may list several servers and files. Its servers must match consecutively.
         sequence = [
             normalize_servername(entry)

@@ -38,9 +38,13 @@ class ServerNameEditOptions:
         """Whether ``--from`` or ``--from-host`` is given."""
         return bool(self.old_values or self.from_hosts)
 
-    def matches(self, value: str) -> bool:
-        """Return whether this SERVERNAME passes the filters, if there are any."""
-        return not self.has_filter or self.selects(value)
+    def matches(self, value: str, *, is_in_old_list: bool = False) -> bool:
+        """Return whether a SERVERNAME or a registry value's server entry passes the filters.
+
+        Every replacement is decided here, so that a filter applies to files and the registry alike.
+        ``is_in_old_list`` means that ``--from`` names the entry together with its neighbors.
+        """
+        return not self.has_filter or is_in_old_list or self.selects(value)
 
     def selects(self, value: str) -> bool:
         """Whether ``--from`` or ``--from-host`` is given and selects this SERVERNAME."""

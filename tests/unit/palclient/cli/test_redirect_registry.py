@@ -8,6 +8,8 @@ import pytest
 
 from palclient.cli import main
 from palclient.platforms import registry as system
+from palclient.redirect.registry_edit import plan_value_change
+from palclient.redirect.request import ServerNameEditOptions
 from tests.compat.releases import RELEASES, home, released
 from tests.support.fake_registry import (
     ANN,
@@ -288,3 +290,15 @@ def test_variables_that_outrank_the_file(monkeypatch, capsys, *, name, value, wa
     monkeypatch.setenv(name, value)
     assert main(["redirect", "a.ini", "--to", NEW, *trial]) == 0
     assert (f"warning: {name} is {value}" in capsys.readouterr().err) is warns
+
+
+@pytest.mark.parametrize(
+    "filters", [{}, {"from_hosts": ("*",)}, {"old_values": frozenset({"1@a;1@test"})}]
+)
+def test_new_filter_applies_to_registry_values(filters):
+    class ExcludeTestServer(ServerNameEditOptions):
+        def matches(self, value, **context):
+            return value != "1@test" and super().matches(value, **context)
+
+    change = plan_value_change(NAME, NAME, "1@a;1@test", ExcludeTestServer(port=7, **filters))
+    assert change.new == "7@a;1@test"
