@@ -141,7 +141,10 @@ def triad(
     are connection settings from the shell that do not match this triad. Leases that the test leaves
     open on this triad are checked in.
     """
-    from fakeserver.fixtures.shell_settings import hide_mismatched_variables
+    from fakeserver.fixtures.shell_settings import (
+        hide_mismatched_variables,
+        restore_ini_when_written,
+    )
     from fakeserver.model.timing import DEFAULT_HEARTBEAT_S
 
     settings = settings_of(request.node)
@@ -158,10 +161,12 @@ def triad(
         )
         # Saved for pytest_runtest_makereport, which reports failures and restores the environment.
         vars(request.node)["fakeserver_failure_hooks"] = leak_detector, explain_stall
-        vars(request.node)["palclient_hidden_env"] = hide_mismatched_variables(
+        hidden = hide_mismatched_variables(
             vars(request.config)[_INHERITED_KEY], leak_detector.triad, settings.get("access_key")
         )
-        yield leak_detector.triad
+        vars(request.node)["palclient_hidden_env"] = hidden
+        with restore_ini_when_written(hidden, leak_detector.triad):
+            yield leak_detector.triad
         _release_unused_seats()
 
 

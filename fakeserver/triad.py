@@ -129,6 +129,7 @@ class FakeTriad:
         self._initial_roles = _validate_start_roles(start)
         self._nodes: tuple[FakeNode, ...] = ()
         self._control_entries: list[Entry] = []  # Journal entries for the test's own actions.
+        self._on_ini_written: Callable[[Path], None] | None = None  # Set by the pytest fixture.
         self._last_reset_s = LONG_AGO
         self._launcher: TriadLauncher | None = None
         self._finalizer: weakref.finalize[..., FakeTriad] | None = None
@@ -346,6 +347,8 @@ class FakeTriad:
         ini_path.write_text(
             f"[Network]\nSERVERNAME={self.servername}\n{tls}{key}", encoding="utf-8"
         )
+        if self._on_ini_written is not None:
+            self._on_ini_written(ini_path)
         return ini_path
 
     def write_license(self, path: str | os.PathLike[str]) -> Path:

@@ -394,6 +394,33 @@ def test_the_triad_hides_the_shells_settings_but_not_the_projects(tmp_path, opti
     assert "2 passed" in done.stdout, done.stdout + done.stderr
 
 
+WRITES_SHELL_INI = """
+import os, palclient, pytest
+
+@pytest.mark.triad(features={"X": 1}, in_process=True, heartbeat_s=2)
+@pytest.mark.parametrize("state", ["missing", "left over"])
+def test_restored(triad, triad_ini, state):
+    assert "PALCLIENT_INI" not in os.environ
+    ini = triad.write_ini("ci.ini")
+    with palclient.checkout("X"):
+        assert triad.usage()["features"][0]["in_use"] == 1
+    ini.write_text("[License]\\nSERVERNAME=1@127.0.0.1")
+
+@pytest.mark.triad(features={"X": 1}, in_process=True, heartbeat_s=2)
+def test_own_value_stays(triad, monkeypatch):
+    monkeypatch.setenv("PALCLIENT_INI", "own.ini")
+    triad.write_ini("ci.ini")
+    assert os.environ["PALCLIENT_INI"] == "own.ini"
+"""
+
+
+@pytest.mark.real
+def test_write_ini_restores_hidden_ini_variable(tmp_path):
+    (tmp_path / "test_it.py").write_text(WRITES_SHELL_INI)
+    result = run_suite(tmp_path, "-pfakeserver", plugins=(), PALCLIENT_INI=str(tmp_path / "ci.ini"))
+    assert "3 passed" in result.stdout, result.stdout + result.stderr
+
+
 # --- isolation ------------------------------------------------------------------------------------
 
 ONE_SEAT = {"features": {"X": 1}, "heartbeat_s": 10.0}
