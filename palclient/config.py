@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import cast
 
 from palclient import logs
@@ -25,7 +25,11 @@ from palclient.formats.ini import INI_NAMES as INI_NAMES
 from palclient.formats.ini import OVERRIDDEN_SETTINGS_KEY as OVERRIDDEN_SETTINGS_KEY
 from palclient.formats.ini import SITE_SETTINGS_KEY as SITE_SETTINGS_KEY
 from palclient.formats.ini import IniDocument, IniWarning, make_missing_servername_error, read_ini
-from palclient.formats.ini_servername_lint import find_ignored_ports, find_ignored_servernames
+from palclient.formats.ini_servername_lint import (
+    find_ignored_ports,
+    find_ignored_servernames,
+    has_empty_servername,
+)
 from palclient.formats.ini_settings_lint import find_ignored_settings, format_unused_file_warnings
 from palclient.formats.proxy import HttpProxy
 from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read_proxy_settings
@@ -41,6 +45,8 @@ APP = "palclient"
 # Prefixes of `Config.source`, by which other code recognizes where a setting came from.
 APPLICATION_DIRECTORY = "directory of the application"
 _VARIABLE_PREFIX = "variable "
+# The `SearchStep.found` of a file that the search has passed for this reason.
+EMPTY_SERVERNAME = "has an empty SERVERNAME"
 
 SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
 INI_VARIABLE = "PALCLIENT_INI"
@@ -128,7 +134,8 @@ class Config(Value):
         proxy: Whether to use a proxy.
         ignored: A message for each ignored setting, such as TLS, with its file and line.
         access_key: The access key, or None. Only its ``source`` can be printed.
-        site_file: The path, ``mtime_ns`` and size of the site file, if its settings also apply.
+        site_file: The path, ``mtime_ns`` and size of another file whose settings also apply: the
+            site file, or else one with an empty SERVERNAME.
         key_warning: The message in ``ignored`` about an unusable access key, if any.
         hidden_paths: Possible site file locations, if the value comes from the user's file.
         skipped: The user's files that are damaged or inaccessible, as pairs of path and reason.
@@ -186,6 +193,44 @@ def _has_changed(path: str, mtime_ns: int | None, size_bytes: int | None) -> boo
     return (status.st_mtime_ns, status.st_size) != (mtime_ns, size_bytes)
 
 
+class SettingsFiles(Value):
+    """The INI files that supply the settings other than SERVERNAME.
+
+    Attributes:
+        main: The file at which the search ended, if any.
+        site: The site's file, if ``main`` inherits its settings.
+        empty: The files that were passed because their SERVERNAME is empty, in search order.
+        prefers_empty: Whether those take precedence, as they do for a server that the user entered
+            or saved. Otherwise, they only supply the settings that ``main`` omits.
+    """
+
+    main: IniDocument | None
+    site: IniDocument | None
+    empty: tuple[IniDocument, ...]
+    prefers_empty: bool
+
+    def choose(self, key: str) -> IniDocument | None:
+        """Return the file from which to read a setting."""
+        if key in list_user_overrides(self.main):
+            return self.main
+        document = self.choose_site_or_main(key)
+        if not self.empty or (has_value(document, key) and not self.prefers_empty):
+            return document
+        return next((other for other in self.empty if has_value(other, key)), document)
+
+    def choose_site_or_main(self, *keys: str) -> IniDocument | None:
+        """Return the site's file if it sets any of ``keys``, or else the main file."""
+        return self.site if self.site is not None and any(map(self.site.find, keys)) else self.main
+
+
+def has_value(document: IniDocument | None, key: str) -> bool:
+    """Return whether an INI file with a SERVERNAME line gives a setting a nonempty value."""
+    if document is None or (servername_entry := document.find()) is None:
+        return False
+    entry = document.find(key, section=servername_entry.section if key == INI_KEY else None)
+    return entry is not None and bool(entry.value)
+
+
 def find_servername(
     *,
     servers: str | ServerName | None = None,
@@ -210,29 +255,37 @@ def find_servername(
         ini: The path of an INI file, which must set SERVERNAME.
         app: The application whose configuration directories are searched; default ``palclient``.
         ini_names: The file names to search for, default ``Palisade_NetworkClient.ini`` and
-            ``palclient.ini``. Files without SERVERNAME are skipped.
+            ``palclient.ini``. The search continues past a missing or empty SERVERNAME.
         environment: Replaces the process environment, for testing.
         surroundings: The older name of ``environment``.
         proxy: Overrides the configured proxy, as for ``Client``.
         access_key: Overrides the configured access key.
 
     Raises:
-        ServerNameError: The first value found is invalid.
+        ServerNameError: The first value found is invalid, or there are only empty ones.
         IniError: A named file is missing or does not set SERVERNAME, or a file cannot be read or
             has conflicting values.
         ConfigError: SERVERNAME is not set. The advice lists the locations searched.
     """
     environment = environment or surroundings or get_environment()
     app, names = validate_search_arguments(app, ini_names)
-    config, document = _find_servername_source(servers, ini, app, names, environment)
-    site = None
-    if _inherits_site_settings(document):
-        site = find_site_document(app, names, environment)
-    if site is not None and site.path:
-        config = replace(config, site_file=(site.path, site.mtime_ns, len(site.raw)))
-
-    tls = _merge_tls_settings(environment, document, site)
+    config, documents = _find_servername_source(servers, ini, app, names, environment)
     override = cast("object", servers)  # The public signature omits ServerOverride.
+    is_override = isinstance(override, ServerOverride)
+    document = documents[-1] if documents else None
+    site_documents = []
+    if inherits_site_settings(document):
+        site_documents = list_site_documents(app, names, environment)
+    files = SettingsFiles(
+        main=document,
+        site=site_documents[-1] if site_documents else None,
+        empty=(*documents[:-1], *site_documents[:-1]),
+        prefers_empty=is_override or config.source.startswith(USER_DIRECTORY),
+    )
+    config = _record_other_files(config, files)
+
+    environ = environment.environ
+    tls = _merge_tls_settings(environ, files)
     if isinstance(override, ServerOverride):
         access_key = override.access_key or access_key
         if override.tls and not tls.wanted:
@@ -241,14 +294,11 @@ def find_servername(
         bypassed = _list_bypassed_settings(config, ini, app, names, environment)
         config = replace(config, ignored=bypassed)
 
-    proxy_document = _choose_document(document, site, "PROXY")
-    proxy_settings, proxy_warnings = read_proxy_settings(proxy, environment.environ, proxy_document)
-    user_overrides_key = INI_KEY in list_user_overrides(document)
-    key_document = document if user_overrides_key else _choose_document(document, site, INI_KEY)
-    key, key_warning = read_access_key(access_key, environment.environ, key_document)
+    proxy_settings, proxy_warnings = read_proxy_settings(proxy, environ, files.choose("PROXY"))
+    key, key_warning = read_access_key(access_key, environ, files.choose(INI_KEY))
     config = replace(
         config,
-        tls=_prevent_tls_downgrade(config, tls, is_override=isinstance(override, ServerOverride)),
+        tls=_prevent_tls_downgrade(config, tls, is_override=is_override),
         proxy=proxy_settings,
         ignored=(*config.ignored, *proxy_warnings, *filter(None, [key_warning])),
         access_key=key,
@@ -260,15 +310,37 @@ def find_servername(
     return config
 
 
-def _merge_tls_settings(
-    environment: Environment, document: IniDocument | None, site: IniDocument | None
-) -> TlsSettings:
-    """Return the TLS settings, preferring the site's INI file unless the user's overrides it."""
-    tls = _read_tls_settings(environment, _choose_document(document, site, "TLS", "CAFILE"))
-    if "TLS" not in list_user_overrides(document):
-        return tls
-    user_tls = _read_tls_settings(environment, document)
-    return replace(tls, wanted=user_tls.wanted, source=user_tls.source)
+def _record_other_files(config: Config, files: SettingsFiles) -> Config:
+    """Add the warnings and metadata of the files that supply settings, but not the servers."""
+    for document in files.empty:
+        reject_appended_key(document)
+        ignored = [warning.at(document.path) for warning in find_ignored_settings(document)]
+        config = replace(config, ignored=(*config.ignored, *ignored))
+    other = files.site or next(iter(files.empty), None)
+    if other is None or not other.path:
+        return config
+    return replace(config, site_file=(other.path, other.mtime_ns, len(other.raw)))
+
+
+def _merge_tls_settings(environ: Mapping[str, str], files: SettingsFiles) -> TlsSettings:
+    """Return the TLS settings, preferring the site's INI file unless the user's overrides it.
+
+    A file with an empty SERVERNAME can turn TLS on, but never off.
+    """
+    tls = read_tls_settings(environ, files.choose_site_or_main("TLS", "CAFILE"))
+    overrides = list_user_overrides(files.main)
+    if "TLS" in overrides:
+        user_tls = read_tls_settings(environ, files.main)
+        tls = replace(tls, wanted=user_tls.wanted, source=user_tls.source)
+    for document in files.empty:
+        other_tls = read_tls_settings(environ, document)
+        if other_tls.wanted and not tls.wanted:
+            tls = other_tls
+    if files.empty or "CAFILE" in overrides:
+        ca_tls = read_tls_settings(environ, files.choose("CAFILE"))
+        if ca_tls.wanted and ca_tls.ca_file:
+            tls = replace(tls, ca_file=ca_tls.ca_file, ca_source=ca_tls.ca_source)
+    return tls
 
 
 def _prevent_tls_downgrade(config: Config, tls: TlsSettings, *, is_override: bool) -> TlsSettings:
@@ -307,7 +379,7 @@ def _describe_skipped(config: Config) -> Iterator[str]:
         yield f"{reasons}. Using {config.path or config.source} instead.{tls_note}"
 
 
-def _inherits_site_settings(document: IniDocument | None) -> bool:
+def inherits_site_settings(document: IniDocument | None) -> bool:
     """Return whether the user's INI file takes its other settings from the site's file."""
     if document is None or (servername_entry := document.find()) is None:
         return False
@@ -323,18 +395,11 @@ def list_user_overrides(document: IniDocument | None) -> list[str]:
     return [] if entry is None else entry.value.upper().replace(",", " ").split()
 
 
-def _choose_document(
-    document: IniDocument | None, site: IniDocument | None, *keys: str
-) -> IniDocument | None:
-    """Return the site's file if it sets any of ``keys``, or else ``document``."""
-    return site if site is not None and any(map(site.find, keys)) else document
-
-
-def find_site_document(
+def list_site_documents(
     app: str, names: tuple[str, ...], environment: Environment
-) -> IniDocument | None:
-    """Return the site's INI file that sets SERVERNAME, valid or not. Raises IniError."""
-    return _read_first_with_servername(_list_site_paths(app, names, environment))
+) -> list[IniDocument]:
+    """Return the site's INI files, as `list_documents` does. Raises IniError."""
+    return list(_iter_documents(_list_site_paths(app, names, environment)))
 
 
 def _list_site_paths(app: str, names: tuple[str, ...], environment: Environment) -> tuple[str, ...]:
@@ -355,28 +420,34 @@ def find_site_config(config: Config) -> Config | None:
     """
     try:
         # ``hidden_paths`` are the site files that the user's file takes precedence over.
-        document = _read_first_with_servername(config.hidden_paths)
-        if document is None:
+        documents = list(_iter_documents(config.hidden_paths))
+        if not documents:
             return None
-        site_config, _ = _config_from_document(document, f"{SITE_DIRECTORY}: {document.path}", [])
+        document = documents[-1]
+        site_config = _config_from_document(document, f"{SITE_DIRECTORY}: {document.path}", [])
     except ConfigError:
         return None
     is_same = str(site_config.servername).lower() == str(config.servername).lower()
     return None if is_same else site_config
 
 
-def find_first_document(directories: Iterable[str], names: Iterable[str]) -> IniDocument | None:
-    """Return the first INI file that sets SERVERNAME, valid or not. Raises IniError."""
-    paths = (os.path.join(directory, name) for directory in directories for name in names)
-    return _read_first_with_servername(paths)
+def list_documents(directory: str | None, names: Iterable[str]) -> list[IniDocument]:
+    """Return a directory's INI files with a SERVERNAME line, up to the first nonempty value.
+
+    That value need not be valid. Raises IniError.
+    """
+    if directory is None:
+        return []
+    return list(_iter_documents(os.path.join(directory, name) for name in names))
 
 
-def _read_first_with_servername(paths: Iterable[str]) -> IniDocument | None:
+def _iter_documents(paths: Iterable[str]) -> Iterator[IniDocument]:
     for path in paths:
         document = _read_if_exists(path, path, [])
         if document is not None and document.find():
-            return document
-    return None
+            yield document
+            if not has_empty_servername(document):
+                return
 
 
 def validate_search_arguments(
@@ -430,8 +501,8 @@ def find_overridden(
     return overridden if overridden.servername != config.servername else None
 
 
-# The configuration, and the INI file that it was read from, if any.
-SearchResult = tuple[Config, IniDocument | None]
+# The configuration and its INI files: any with an empty SERVERNAME, then the one it was read from.
+SearchResult = tuple[Config, list[IniDocument]]
 
 
 def _find_servername_source(
@@ -446,45 +517,51 @@ def _find_servername_source(
     if isinstance(servers, ServerOverride):
         # The user entered a server. Unless it is exclusive, the INI file's other settings apply.
         skipped: dict[str, str] = {}
-        document = None
+        documents = []
         if not servers.is_exclusive:
-            document = _find_effective_document(ini, app, ini_names, environment, skipped)
+            documents = _list_effective_documents(ini, app, ini_names, environment, skipped)
+        document = documents[-1] if documents else None
         config = _make_config(servers.servername, "the user's input", "", trail, document)
-        return replace(config, skipped=tuple(skipped.items())), document
+        return replace(config, skipped=tuple(skipped.items())), documents
     if servers is not None:
-        return _config_from_argument(servers), None
+        return _config_from_argument(servers), []
     if ini is not None:
         return _load_named_file(_validate_ini_path(ini), "argument ini=", trail)
     value = _read_variable(SERVERNAME_VARIABLE, environment, trail)
     if value:
         servername = parse_servername(value, source=SERVERNAME_VARIABLE)
         source = f"{_VARIABLE_PREFIX}{SERVERNAME_VARIABLE}"
-        return _make_config(servername, source, value, trail), None
+        return _make_config(servername, source, value, trail), []
     path = _read_variable(INI_VARIABLE, environment, trail)
     if path:
         return _load_named_file(path, f"{_VARIABLE_PREFIX}{INI_VARIABLE}", trail)
     return _search_directories(app, tuple(ini_names), environment, trail)
 
 
-def _find_effective_document(
+def _list_effective_documents(
     ini: object,
     app: str,
     ini_names: Iterable[str],
     environment: Environment,
     skipped: dict[str, str],
-) -> IniDocument | None:
-    """Return the INI file that currently applies, even if its SERVERNAME is invalid.
+) -> list[IniDocument]:
+    """Return the INI files that currently apply, even if SERVERNAME is invalid.
 
-    Returns None if there is none, or the environment sets SERVERNAME directly. Raises IniError.
+    There are none if the environment sets SERVERNAME directly. Raises IniError.
     """
     if ini is not None:
-        return read_ini(_validate_ini_path(ini))
+        return [read_ini(_validate_ini_path(ini))]
     if _read_variable(SERVERNAME_VARIABLE, environment, []):
-        return None
+        return []
     if path := _read_variable(INI_VARIABLE, environment, []):
-        return read_ini(path)
+        return [read_ini(path)]
     candidates = _iter_candidate_paths(app, ini_names, environment, [], skipped)
-    return _read_first_with_servername(path for _, path in candidates)
+    documents = []
+    for document in _iter_documents(path for _, path in candidates):
+        documents.append(document)
+        if inherits_site_settings(document):  # It decides which of the site's settings apply.
+            break
+    return documents
 
 
 def _list_bypassed_settings(
@@ -494,22 +571,21 @@ def _list_bypassed_settings(
     # Repeat the search without the overrides, to find the file that would otherwise apply.
     ini_only = {INI_VARIABLE: environment.environ.get(INI_VARIABLE, "")}
     try:
-        _, document = _find_servername_source(
+        _, documents = _find_servername_source(
             None, ini, app, names, replace(environment, environ=ini_only)
         )
     except ConfigError:
         # Not an error: the override may be a workaround for a missing or broken file.
         return ()
-    assert document is not None
     return format_unused_file_warnings(
-        document, f"SERVERNAME comes from {config.source}", environment.environ
+        documents[-1], f"SERVERNAME comes from {config.source}", environment.environ
     )
 
 
-def _read_tls_settings(environment: Environment, document: IniDocument | None) -> TlsSettings:
+def read_tls_settings(environ: Mapping[str, str], document: IniDocument | None) -> TlsSettings:
     """Read and validate the TLS settings. Environment variables override the INI file."""
-    tls_value, source = _read_setting(_TLS_VARIABLE, "TLS", environment, document)
-    ca_file, ca_source = _read_setting(CA_VARIABLE, "CAFILE", environment, document)
+    tls_value, source = _read_setting(_TLS_VARIABLE, "TLS", environ, document)
+    ca_file, ca_source = _read_setting(CA_VARIABLE, "CAFILE", environ, document)
     if tls_value and tls_value.lower() not in _TRUE_VALUES | _FALSE_VALUES:
         problem = f"TLS must be yes or no, got {escape_unprintable(tls_value)}"
         if document and source == document.path and (entry := document.find("TLS")):
@@ -531,10 +607,10 @@ def _read_tls_settings(environment: Environment, document: IniDocument | None) -
 
 
 def _read_setting(
-    variable: str, key: str, environment: Environment, document: IniDocument | None
+    variable: str, key: str, environ: Mapping[str, str], document: IniDocument | None
 ) -> tuple[str, str]:
     """Return a setting and its source, from the environment or the INI file; empty if unset."""
-    value = (environment.environ.get(variable) or "").strip()
+    value = (environ.get(variable) or "").strip()
     if value:
         return value, f"{_VARIABLE_PREFIX}{variable}"
     entry = None if document is None else document.find(key)
@@ -586,7 +662,7 @@ def _load_named_file(path: str, named_by: str, trail: list[SearchStep]) -> Searc
     except IniError as error:
         _add_search_trail(error, place, trail)
         raise
-    return _config_from_document(document, place, trail)
+    return _config_from_document(document, place, trail), [document]
 
 
 def _search_directories(
@@ -597,6 +673,7 @@ def _search_directories(
     Warnings about the files that were passed over are added to the result.
     """
     first_error: IniError | None = None
+    empty_documents: list[IniDocument] = []
     ignored: list[str] = []
     servername_warnings: list[str] = []
     skipped: dict[str, str] = {}
@@ -605,8 +682,12 @@ def _search_directories(
         document = _read_if_exists(path, place, trail)
         if document is None:
             continue
+        if has_empty_servername(document):
+            empty_documents.append(document)
+            trail.append(SearchStep(place=place, found=EMPTY_SERVERNAME))
+            continue
         if document.find() is not None:
-            config, _ = _config_from_document(document, place, trail)
+            config = _config_from_document(document, place, trail)
             if description == USER_DIRECTORY:
                 config = replace(config, hidden_paths=_list_site_paths(app, names, environment))
             config = replace(
@@ -615,13 +696,21 @@ def _search_directories(
                 servername_warnings=(*servername_warnings, *config.servername_warnings),
                 skipped=tuple(skipped.items()),
             )
-            return config, document
+            return config, [*empty_documents, document]
         servername_warnings += [warning.at(path) for warning in find_ignored_servernames(document)]
         ignored += format_unused_file_warnings(
             document, "the file has no SERVERNAME", environment.environ
         )
         first_error = first_error or make_missing_servername_error(document)
         trail.append(SearchStep(place=place, found="has no SERVERNAME"))
+    if empty_documents:
+        try:
+            empty_documents[0].servername()
+        except ConfigError as error:
+            advice = [*servername_warnings, error.advice, _format_search_trail(trail)]
+            error.advice = "\n".join(advice)
+            error.reason = "no-server"
+            raise
     raise _make_not_found_error(names, trail, skipped, first_error)
 
 
@@ -706,21 +795,21 @@ def _read_if_exists(path: str, place: str, trail: list[SearchStep]) -> IniDocume
         raise
 
 
-def _config_from_document(
-    document: IniDocument, place: str, trail: list[SearchStep]
-) -> SearchResult:
+def _config_from_document(document: IniDocument, place: str, trail: list[SearchStep]) -> Config:
     """Build the configuration from an INI file, adding troubleshooting advice to any error."""
     try:
         reject_appended_key(document)
         servername = document.servername()
     except (IniError, ServerNameError) as error:
+        if isinstance(error, ServerNameError) and has_empty_servername(document):
+            error.reason = "no-server"
         # The user may have added the correct value on a new line, below an installer's placeholder.
         ignored = [warning.at(document.path) for warning in find_ignored_servernames(document)]
         if ignored and document.find("SERVERNAME") is not None:
             error.advice = "\n".join(filter(None, [*ignored, error.advice]))
         _add_search_trail(error, place, trail)
         raise
-    return _make_config(servername, place, str(servername), trail, document), document
+    return _make_config(servername, place, str(servername), trail, document)
 
 
 def _make_config(

@@ -18,11 +18,14 @@ from palclient.config import (
     SITE_SETTINGS_KEY,
     Config,
     ServerOverride,
-    find_first_document,
     find_servername,
     find_site_config,
-    find_site_document,
+    has_value,
+    inherits_site_settings,
+    list_documents,
+    list_site_documents,
     list_user_overrides,
+    read_tls_settings,
     saved_files,
     user_file_tls,
     validate_search_arguments,
@@ -32,6 +35,7 @@ from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
 from palclient.formats.access_key import INI_KEY
 from palclient.formats.ini import IniDocument, read_ini
+from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.platforms.files import make_private
@@ -43,6 +47,7 @@ from palclient.text.lexical import QUOTES
 from palclient.values import quoted, replace
 
 SECTION = "License"
+_CONNECTION_KEYS = ("TLS", "CAFILE", "PROXY", INI_KEY)
 _LINE_END = r"\r\n|\r|\n"
 
 
@@ -77,8 +82,11 @@ def save_servername(
 def save_override(override: ServerOverride, app: str, names: tuple[str, ...]) -> Path:
     """Like `save_servername`, but also save the TLS setting and the access key."""
     path = find_user_file(app, names)
+    environment = get_environment()
+    site_documents = list_site_documents(app, names, environment)
+    earlier_documents = _list_earlier_documents(path, names, environment)
     try:
-        _write_user_file(path, override, find_site_document(app, names, get_environment()))
+        _write_user_file(path, override, site_documents, earlier_documents)
     except OSError as error:
         raise _make_save_error(path, explain(error)) from error
     saved_files.append(str(path))
@@ -159,10 +167,26 @@ def find_user_file(app: str, names: tuple[str, ...]) -> Path:
 
 def _choose_existing_or_default(directory: str, names: tuple[str, ...], paths: list[Path]) -> Path:
     """Prefer a file that sets SERVERNAME, then any existing file, then the last of the paths."""
-    usable_names = [name for name in names if not explain_unusable(str(Path(directory, name)))]
-    if (document := find_first_document([directory], usable_names)) and document.path:
-        return Path(document.path)
+    documents = _list_user_documents(directory, names)
+    if documents and documents[-1].path:
+        return Path(documents[-1].path)
     return next(filter(os.path.lexists, paths), paths[-1])
+
+
+def _list_user_documents(directory: str, names: tuple[str, ...]) -> list[IniDocument]:
+    usable_names = [name for name in names if not explain_unusable(str(Path(directory, name)))]
+    return list_documents(directory, usable_names)
+
+
+def _list_earlier_documents(
+    path: Path, names: tuple[str, ...], environment: Environment
+) -> list[IniDocument]:
+    """Return the files with an empty SERVERNAME that the search passes on its way to ``path``."""
+    if environment.environ.get(INI_VARIABLE, "").strip():
+        return []
+    documents = list_documents(environment.application_directory(), names)
+    documents += _list_user_documents(str(path.parent), names)
+    return [document for document in documents if document.path != str(path)]
 
 
 def _find_overriding_source(
@@ -176,13 +200,18 @@ def _find_overriding_source(
         return f"the environment variable {SERVERNAME_VARIABLE}", None
     if (ini_path := environment.environ.get(INI_VARIABLE, "")).strip():
         return f"the file {ini_path} (set by {INI_VARIABLE})", ini_path
-    directory = environment.application_directory()
-    if directory is not None and (document := find_first_document([directory], names)):
-        return f"the file {document.path} next to the application", document.path
+    for document in list_documents(environment.application_directory(), names):
+        if not has_empty_servername(document):
+            return f"the file {document.path} next to the application", document.path
     return "", None
 
 
-def _write_user_file(path: Path, override: ServerOverride, site: IniDocument | None) -> None:
+def _write_user_file(
+    path: Path,
+    override: ServerOverride,
+    site_documents: list[IniDocument],
+    earlier_documents: list[IniDocument],
+) -> None:
     """Save SERVERNAME and its related settings, recreating the INI file if it is damaged."""
     path.parent.mkdir(parents=True, exist_ok=True)
     is_new = not os.path.lexists(path)
@@ -197,7 +226,7 @@ def _write_user_file(path: Path, override: ServerOverride, site: IniDocument | N
     previous_tls = user_file_tls.get(str(path)) if damaged_content else None
     if previous_tls:
         override = replace(override, tls=True)
-    settings = _collect_extra_settings(override, document, site)
+    settings = _collect_extra_settings(override, document, site_documents, earlier_documents)
     if previous_tls and previous_tls.ca_file and previous_tls.ca_source == str(path):
         # Latin-1 maps each byte to one character, so the path's bytes are written unchanged.
         settings["CAFILE"] = os.fsencode(previous_tls.ca_file).decode("latin-1")
@@ -246,7 +275,10 @@ def _back_up_damaged_file(path: Path, content: bytes) -> None:
 
 
 def _collect_extra_settings(
-    override: ServerOverride, document: IniDocument, site: IniDocument | None
+    override: ServerOverride,
+    document: IniDocument,
+    site_documents: list[IniDocument],
+    earlier_documents: list[IniDocument],
 ) -> dict[str, str]:
     """Return the INI settings to save along with SERVERNAME, such as TLS and the access key."""
     settings = {"TLS": "yes"} if override.tls else {}
@@ -254,18 +286,30 @@ def _collect_extra_settings(
         key = override.access_key.header[1].removeprefix("Bearer ")
         # The parser strips one pair of quotes, so protect a key that starts with a quote.
         settings[INI_KEY] = f'"{key}"' if key[0] in QUOTES else key
-    if site is None:
-        return settings
-    # Record which of the site's settings the user's file overrides.
-    if overridden_keys := [name for name in settings if site.find(name)]:
+    # Record which of the other files' settings the user's file overrides.
+    others = (*earlier_documents, *site_documents)
+    overridden_keys = [name for name in settings if any(other.find(name) for other in others)]
+    has_no_server = document.find() is None or has_empty_servername(document)
+    hides_site = bool(site_documents) and has_no_server and not inherits_site_settings(document)
+    if hides_site:
+        overridden_keys += _list_own_settings(document)
+    if overridden_keys:
         settings[OVERRIDDEN_SETTINGS_KEY] = ",".join(
             sorted({*overridden_keys, *list_user_overrides(document)})
         )
-    if document.find("SERVERNAME") is None:
+    if hides_site:
         # Inherit the site's settings rather than copying them, so that later changes, such as a new
         # access key, still apply.
         settings[SITE_SETTINGS_KEY] = "yes"
     return settings
+
+
+def _list_own_settings(document: IniDocument) -> list[str]:
+    """Return the settings next to an empty SERVERNAME, which also apply to the saved server."""
+    keys = [key for key in _CONNECTION_KEYS if key != "TLS" and has_value(document, key)]
+    if document.find() and read_tls_settings({}, document).wanted:
+        keys.append("TLS")
+    return keys
 
 
 def _set_ini_value(content: bytes, name: str, value: str) -> bytes:

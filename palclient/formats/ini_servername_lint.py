@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from palclient.errors import ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
+from palclient.text.lexical import LINE_END
 
 MAX_WARNINGS = 20
 _PORT_KEYS = ("PORT", "SERVERPORT")
+
+
+def has_empty_servername(document: IniDocument) -> bool:
+    """Return whether SERVERNAME was left blank, as by an installer with an optional field.
+
+    A file that names a server on another line has a mistake, and does not count as blank.
+    """
+    entry = document.find()
+    if entry is None or any(other.value.strip() for other in document.entries()):
+        return False
+    next_line = LINE_END.split(f"{document.text}\n")[entry.line]
+    has_wrapped_value = re.match(r"\s*[0-9]*@", next_line) is not None
+    return not has_wrapped_value
 
 
 def find_ignored_servernames(document: IniDocument) -> tuple[IniWarning, ...]:

@@ -34,11 +34,13 @@ from palclient.client.connection.route import LicenseServerRoute, TransportFacto
 from palclient.client.connection.route_cache import RouteCache
 from palclient.config import (
     CA_VARIABLE,
+    EMPTY_SERVERNAME,
     INI_VARIABLE,
     PATH_VARIABLES,
     SERVERNAME_VARIABLE,
     VARIABLES,
     Config,
+    SearchStep,
     ServerOverride,
     find_servername,
     validate_search_arguments,
@@ -553,6 +555,7 @@ class ConfigLoader:
         If the files are unusable, raises ConfigError and keeps the current configuration.
         """
         config = find_servername(**self.search_options, environment=self._environment)
+        self._check_emptied_file(config)
         self._check_missing_file(config)  # Raises while an editor may be replacing the file.
         # Servers that the user entered in the dialog take precedence until the files are edited.
         if self._overridden_fingerprint == fingerprint_config(config):
@@ -572,6 +575,15 @@ class ConfigLoader:
         if self.config is not None and self.error is None:
             logs.write("warning", "Keeping the previous settings: %s", error.message)
         self.error = copy(error)
+
+    def _check_emptied_file(self, new_config: Config) -> None:
+        """Raise ConfigError if SERVERNAME is now empty in the INI file in use.
+
+        An installer that blanks the value must not move running clients to another file's servers.
+        """
+        config = self.config
+        if config and SearchStep(place=config.source, found=EMPTY_SERVERNAME) in new_config.trail:
+            raise ConfigError(f"{config.path}: SERVERNAME is empty.", path=config.path)
 
     def _check_missing_file(self, new_config: Config) -> None:
         """Raise ConfigError if the INI file in use went missing within the grace period.

@@ -307,7 +307,7 @@ class CheckoutController:
     def _show_error_page(self, error: PalError) -> None:
         """Show the page that helps the user fix a checkout error."""
         can_enter_server = self._product.offers_servers
-        if isinstance(error, ServerNameError) and can_enter_server:
+        if isinstance(error, ServerNameError) and error.reason != "no-server" and can_enter_server:
             self._server_form.show_name_error(error)
             self._navigator.show_page(PageKind.SERVER)
         elif isinstance(error, ConfigError) and error.reason == "no-server":

@@ -208,6 +208,24 @@ def test_a_file_of_lower_rank_counts_ten_seconds_after_the_file_in_force_has_gon
     assert 0 <= day.office.now - gone_at - max(10, gone_s) < 1.5
 
 
+def test_running_client_keeps_servers_when_servername_is_emptied(day, monkeypatch):
+    monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
+    first_ini = day.folder / "first.ini"
+    first_ini.write_text(day.admin.ini.read_text())
+    keys = day.admin.arguments["publisher_keys"]
+    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=keys)
+    lease = day.checkout(client)
+    site_servers = day.admin.move(ONE)
+    first_ini.write_text("[License]\nSERVERNAME=\n")
+    day.old.is_off = True
+    day.office.wait(100)
+    assert site_servers.in_use() == 0
+    day.old.is_off = False
+    day.office.wait(100)
+    assert lease.valid
+    assert str(client.config.servername) == SERVERNAME
+
+
 @pytest.mark.parametrize("gone_s", [0, 9, 11])
 def test_the_settings_of_the_site_count_for_ten_seconds_after_its_file_has_gone(
     day, monkeypatch, gone_s

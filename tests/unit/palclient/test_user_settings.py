@@ -28,7 +28,7 @@ def test_the_first_save_creates_the_file_that_the_application_searches(tmp_path)
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("old", ["27000@old", "a;b;c", "", "27000@new"])
+@pytest.mark.parametrize("old", ["27000@old", "a;b;c", "27000@new"])
 def test_no_other_byte_changes(tmp_path, encoding, old):
     text = "; Büro\r\n[Net]\r\n servername = '{}'\r\nColor=grün"
     name = "palclient/Palisade_NetworkClient.ini"

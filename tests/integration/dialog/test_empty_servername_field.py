@@ -1,0 +1,60 @@
+"""Checkouts and the dialog after an installer has written an empty SERVERNAME."""
+# ruff: noqa: F811 - fixtures
+
+import pytest
+import trustme
+
+from palclient import ServerNameError, checkout, find_servername
+from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
+from tests.support.dialogs import begin, finish, reach, server  # noqa: F401
+from tests.support.user_settings import environ, write  # noqa: F401
+
+pytestmark = pytest.mark.real
+
+KEY = "the-key-of-the-site-0123"
+
+
+@pytest.fixture(autouse=True)
+def installed_ini(tmp_path, monkeypatch):
+    monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
+    yield write(tmp_path / "application", b"[License]\nSERVERNAME=\n", "palclient.ini")
+    for client in clients.values():
+        client.close()
+
+
+@pytest.mark.parametrize("source", ["search", "argument", "variable"])
+def test_trial_starts(local_license, installed_ini, environ, source):
+    ini = installed_ini if source == "argument" else None
+    environ["PALCLIENT_INI"] = str(installed_ini) if source == "variable" else ""
+    with pytest.raises(ServerNameError):
+        checkout("F", ini=ini, **local_license.arguments)
+    local_license.write_trial("F", shipped=True)
+    with checkout("F", ini=ini, **local_license.arguments) as lease:
+        assert lease.grant.is_local
+
+
+def test_dialog_uses_site_server(begin, server, tmp_path):
+    write(tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode())
+    with finish(begin()):
+        assert server.pool()["in_use"] == 1
+
+
+def test_dialog_saves_server_and_keeps_installer_settings(begin, server, installed_ini, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(installed_ini.with_name("ca.pem"))
+    certificate = authority.issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
+    (tmp_path / "keys").write_text(KEY)
+    server.start("--tls-cert", tmp_path / "tls.pem", "--access-keys", tmp_path / "keys")
+    installed_ini.write_text(f"[License]\nSERVERNAME=\nCAFILE=ca.pem\nLICENSE_ACCESS_KEY={KEY}\n")
+
+    dialog = begin()
+    page = reach(dialog, PageKind.SERVER)
+    assert not page.problem
+    assert "elsewhere" not in str(page)
+    dialog.press(ButtonAction.CONNECT, server.servername)
+    finish(dialog).checkin()
+
+    assert str(find_servername().servername) == server.servername
+    with checkout("F") as lease:
+        assert lease.valid
