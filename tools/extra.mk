@@ -5,7 +5,7 @@
 .PHONY: test-bundle-windows test-systemd pyz lock test-lowest test-newest test-pythons
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
-.PHONY: test-clusters
+.PHONY: test-clusters host-tools test-partial-failures test-handovers
 
 define HELP_ALL
 
@@ -16,6 +16,8 @@ Build
 Test one part; each target installs the tools that it needs
   test-portable         every test without the mark "slow" (15 min)
   test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
+  test-partial-failures 25 faults of one machine of a triad (Linux, root; 15 min)
+  test-handovers        only an unreachable master and an unreachable etcd leader (1 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
   test-desktop          the dialogs, and the example programs with windows
@@ -296,14 +298,24 @@ test-powershell: $(READY)
 	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
 	    tests/project/docs/test_windows_page.py tests/unit/palclient/cli/test_completion.py
 
-# Creates network namespaces, and removes them. SEED=7 selects other faults.
-HOST_TOOLS := iproute2 nftables conntrack
+HOST_TOOLS := iproute2 nftables conntrack procps e2fsprogs
 
-test-hosts: $(READY) etcd
-	@# Where they are missing, and cannot be installed so, the tests are skipped, and say why.
-	@type ip nft conntrack >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
-	    ! command -v apt-get >/dev/null || apt-get install -qq -y $(HOST_TOOLS) || true
+# If the tools cannot be installed, the tests are skipped with a reason.
+host-tools:
+	@type ip nft conntrack sysctl mkfs.ext4 >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
+	    ! command -v apt-get >/dev/null || \
+	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends $(HOST_TOOLS); } || true
+
+# These three create network namespaces, and remove them. SEED=7 selects other faults.
+test-hosts: $(READY) etcd host-tools
 	$(BIN)/python -m pytest tests/system/hosts
+
+# Options: CASES='disk and master' JOBS=3
+test-partial-failures: $(READY) etcd host-tools
+	$(BIN)/python -m pytest -n $(or $(JOBS),3) -k '$(CASES)' tests/system/partial_failures
+
+test-handovers: $(READY) etcd host-tools
+	$(BIN)/python -m pytest tests/system/partial_failures/test_handovers.py
 
 linkcheck: docs
 	$(DOCS)/bin/sphinx-build -q -b linkcheck -d build/doctrees docs build/linkcheck

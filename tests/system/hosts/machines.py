@@ -7,12 +7,13 @@ removes the rest.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import re
 import shutil
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +27,7 @@ NETWORK = "10.77.0."
 ROUTER = f"{NETWORK}254"
 COMMANDS = ("ip", "setpriv", "sysctl", "nft", "conntrack")
 COMMAND_LIMIT_S = 60.0
+CLONE_NEWNET = 0x40000000
 
 
 def ip(*words: str) -> str:
@@ -68,6 +70,10 @@ class Machine:
         It has the id of the process that is started, and is killed when this program ends.
         """
         return ["ip", "netns", "exec", self.space, "setpriv", "--pdeathsig", "KILL", *words]
+
+    def run(self, *command: str) -> str:
+        """Run a command on this machine, and return its output."""
+        return ip("netns", "exec", self.space, *command)
 
     def set_link(self, state: str) -> None:
         """Pull the network cable, or plug it in: ``down`` or ``up``."""
@@ -135,9 +141,7 @@ def network(*names: str) -> Iterator[Network]:
     run = f"{PREFIX}{os.getpid()}"
     router = f"{run}-router"
     with ExitStack() as removed:
-        if not OWN_FILES.exists():
-            OWN_FILES.mkdir()
-            removed.callback(OWN_FILES.rmdir)
+        OWN_FILES.mkdir(exist_ok=True)  # Never removed, because parallel tests share it.
         _add_space(router, removed)
         firewall = Firewall(router)
         firewall.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
@@ -159,6 +163,18 @@ def network(*names: str) -> Iterator[Network]:
         yield joined
 
 
+@contextmanager
+def enter_namespace(space: str) -> Iterator[None]:
+    """Let this thread open sockets in a network namespace. They stay there."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{space}") as away:
+        assert libc.setns(away.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        try:
+            yield
+        finally:
+            assert libc.setns(home.fileno(), CLONE_NEWNET) == 0
+
+
 def _add_space(name: str, removed: ExitStack) -> None:
     ip("netns", "add", name)
     removed.callback(ip, "netns", "delete", name)
@@ -169,5 +185,6 @@ def _remove_leftovers() -> None:
     for line in ip("netns", "list").splitlines():
         ours = re.match(rf"{PREFIX}(\d+)-\S+", line)
         if ours and not Path("/proc", ours[1]).exists():
-            ip("netns", "delete", ours[0])
+            with suppress(AssertionError):  # A parallel test may have been faster.
+                ip("netns", "delete", ours[0])
             shutil.rmtree(OWN_FILES / ours[0], ignore_errors=True)

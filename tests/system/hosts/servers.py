@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import http.client
 import json
 import os
@@ -10,8 +9,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -21,14 +19,13 @@ from fakeserver.model.timing import default_ttl_s
 from fakeserver.runtime.journal import Journal, merge_journals, read_entries
 from palserver.model.roles import ROLES
 from tests.support.processes import clean_environment
-from tests.system.hosts.machines import Machine, Network
+from tests.system.hosts.machines import Machine, Network, enter_namespace
 
 PORT = 27000
 START_LIMIT_S = 20.0
 ASK_LIMIT_S = 1.0
 ASKED_TIMES = 10
 POLL_S = 0.02
-NEW_NETWORK = 0x40000000  # CLONE_NEWNET of sched.h
 
 
 class Server:
@@ -192,7 +189,7 @@ class Triad:
         """Return the answer of a server to a request of the router; nothing without an answer."""
         connection = http.client.HTTPConnection(node.machine.address, PORT, timeout=ASK_LIMIT_S)
         try:
-            with _entered(self.network.firewall.space):
+            with enter_namespace(self.network.firewall.space):
                 connection.connect()
             connection.request("GET", path)
             answer: dict[str, Any] = json.loads(connection.getresponse().read())
@@ -201,15 +198,3 @@ class Triad:
         finally:
             connection.close()
         return answer
-
-
-@contextmanager
-def _entered(space: str) -> Iterator[None]:
-    """Let this thread open sockets in a network namespace. They stay there."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{space}") as away:
-        assert libc.setns(away.fileno(), NEW_NETWORK) == 0, os.strerror(ctypes.get_errno())
-        try:
-            yield
-        finally:
-            assert libc.setns(home.fileno(), NEW_NETWORK) == 0

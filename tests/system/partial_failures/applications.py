@@ -1,0 +1,54 @@
+"""The applications of one client machine, as a script that also runs on released clients.
+
+Some hold every seat of POOL, one competes for them, and a new one checks out SPARE every second.
+Each line of output is an event: its kind, a `time.monotonic` value, and any details.
+"""
+
+import os
+import sys
+import threading
+import time
+from contextlib import suppress
+
+from palclient import Client, PalError
+
+MAX_RUN_TIME_S = 900
+
+
+def report(kind, at, detail=""):
+    os.write(1, f"{kind} {at:.2f} {detail!r}\n".encode())
+
+
+def run_new_application(servers):
+    try:
+        with Client(servers) as client, client.checkout("SPARE") as lease:
+            report("granted", time.monotonic(), (lease.master.host, lease.term))
+    except PalError as error:
+        report("failed", time.monotonic(), str(error))
+
+
+def compete(servers):
+    with Client(servers) as client:
+        for _ in range(MAX_RUN_TIME_S):
+            with suppress(PalError), client.checkout("POOL"):
+                report("overdrawn", time.monotonic())
+            time.sleep(1)
+
+
+def main(servers, seats):
+    clients = [Client(servers, reacquire="never", timeout=60) for _ in range(seats)]
+    leases = [client.checkout("POOL") for client in clients]
+    threading.Thread(target=compete, args=[servers], daemon=True).start()
+    for _ in range(MAX_RUN_TIME_S):
+        threading.Thread(target=run_new_application, args=[servers], daemon=True).start()
+        now = time.monotonic()
+        for lease in [lease for lease in leases if not lease.valid]:
+            leases.remove(lease)
+            report("lost", now)
+        if leases:
+            report("held-until", now + min(lease.expires_in() for lease in leases))
+        time.sleep(1)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], int(sys.argv[2]))

@@ -1,0 +1,49 @@
+"""The triad fixture, and the table of measured gaps at the end of a run."""
+
+import pytest
+
+from tests.support.etcd.cluster import ETCD
+from tests.system.hosts.machines import why_not
+from tests.system.partial_failures.triad import NamespaceTriad
+
+
+@pytest.fixture
+def ttl_s():
+    """The seats' TTL. It is far below the default, so that an outage soon costs leases."""
+    return 20
+
+
+@pytest.fixture
+def triad(tmp_path, ttl_s):
+    """A triad that has not been started. Each machine's log is in ``tmp_path``."""
+    if reason := why_not():
+        pytest.skip(reason)
+    if not ETCD:
+        pytest.skip("needs etcd; run `make etcd`")
+    with NamespaceTriad(tmp_path, ttl_s) as triad:
+        yield triad
+
+
+@pytest.fixture
+def watch(record_property):
+    """`Workload.watch`, which also adds the outcome to the table."""
+
+    def watch_and_record(workload, **limits):
+        outcome = workload.watch(**limits)
+        record_property("gap", f"{outcome.gap_s:5.1f} s, {outcome.lost_leases} leases lost")
+        return outcome
+
+    return watch_and_record
+
+
+def pytest_terminal_summary(terminalreporter):
+    reports = terminalreporter.getreports("passed") + terminalreporter.getreports("failed")
+    rows = [
+        f"{value}  {report.head_line}"
+        for report in sorted(reports, key=lambda report: report.nodeid)
+        for name, value in getattr(report, "user_properties", ())
+        if name == "gap"
+    ]
+    if rows:
+        terminalreporter.section("longest gap between new checkouts (1 s without a fault)")
+        terminalreporter.line("\n".join(rows))

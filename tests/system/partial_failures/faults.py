@@ -1,0 +1,231 @@
+"""Partial failures of one machine. Each takes the triad and the server that is to fail."""
+
+import os
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.support.etcd.embedded import members
+from tests.system.partial_failures.triad import ETCD_PORT, LICENSE_PORT, POOL_SEATS, wait_for
+
+TO_LICENSE_PORT = f"tcp dport {LICENSE_PORT}"
+TO_ETCD_PORTS = f"tcp dport {ETCD_PORT}-{ETCD_PORT + 1}"
+REJECT = "reject with tcp reset"
+
+
+def _run(*command):
+    subprocess.run(command, check=True, timeout=60)
+
+
+def _repeat(triad, action, pause_s):
+    """Call ``action`` in the background until the test ends."""
+    stopped = threading.Event()
+
+    def loop():
+        action()
+        while not stopped.wait(pause_s):
+            action()
+
+    executor = triad.cleanup.enter_context(ThreadPoolExecutor(1))
+    triad.cleanup.callback(executor.submit(loop).result)
+    triad.cleanup.callback(stopped.set)
+
+
+def _boot(triad, server):
+    server.restart()
+    wait_for(server.status, "the server listens")
+    triad.move_etcd_leader(server)
+
+
+# --- Network ---
+
+
+def firewall(rule, hook="input"):
+    """Return a fault that adds a rule. ``{clients}`` and ``{servers}`` stand for addresses."""
+
+    def add_rule(triad, server):
+        clients = ", ".join(client.address for client in triad.clients)
+        servers = ", ".join(peer.machine.address for peer in triad.servers)
+        server.filter_packets(rule.format(clients=f"{{{clients}}}", servers=f"{{{servers}}}"), hook)
+
+    return add_rule
+
+
+def both_directions(rule):
+    """Return a fault that applies a rule to inbound and outbound packets."""
+
+    def add_rules(triad, server):
+        # On the router, because the sender would notice a drop in its own firewall.
+        for side in ("saddr", "daddr"):
+            match = f"ip {side} {server.machine.address}"
+            triad.network.firewall.run("nft", f"insert rule ip firewall forward {match} {rule}")
+
+    return add_rules
+
+
+def reinstall_with_closed_port(triad, server):
+    server.stop()
+    shutil.rmtree(server.state)
+    server.filter_packets(f"{TO_LICENSE_PORT} drop")
+    _boot(triad, server)
+
+
+def reboot_behind(rule):
+    """Return a fault that restarts the server behind a rule, so that no connection predates it."""
+
+    def reboot(triad, server):
+        server.stop()
+        server.filter_packets(rule)
+        _boot(triad, server)
+
+    return reboot
+
+
+def _cut(triad, server, peer):
+    addresses = server.machine.address, peer.machine.address
+    triad.network.firewall.add("silent", addresses, addresses[::-1])
+
+
+def cut_from_other_candidate(triad, _server):
+    _cut(triad, triad.primary, triad.secondary)
+
+
+def cut_from_tertiary(triad, server):
+    _cut(triad, server, triad.tertiary)
+
+
+def flap_link(triad, server):
+    def flap():
+        server.machine.set_link("down")
+        time.sleep(4)
+        server.machine.set_link("up")
+
+    _repeat(triad, flap, pause_s=4)
+
+
+# --- Configuration ---
+
+
+def use_tls(triad, _server):
+    triad.enable_tls()
+
+
+def expire_certificate(triad, server):
+    """Let the certificate expire while the server runs. Open connections keep working."""
+    lifetime_s = 5
+    expiry = datetime.now(UTC) + timedelta(seconds=lifetime_s)
+    triad.write_certificate(server, server.machine.name, not_after=expiry)
+    server.process.send_signal(signal.SIGHUP)
+    time.sleep(lifetime_s)
+
+
+def install_certificate_for_other_name(triad, server):
+    server.stop()
+    triad.write_certificate(server, "other.example")
+    _boot(triad, server)
+
+
+def install_older_license(triad, server):
+    server.stop()
+    triad.write_license(server, POOL=POOL_SEATS)
+    _boot(triad, server)
+
+
+def use_access_keys(triad, _server):
+    key = "site-0123456789abcdef"
+    triad.client_settings["PALCLIENT_ACCESS_KEY"] = key
+    for server in triad.servers:
+        (server.folder / "keys").write_text(key)
+        server.command += ["--access-keys", "keys"]
+
+
+def install_other_access_keys(triad, server):
+    server.stop()
+    (server.folder / "keys").write_text("other-0123456789abcdef")
+    _boot(triad, server)
+
+
+# --- Processes ---
+
+
+def exhaust_file_descriptors(_triad, server):
+    _run("prlimit", f"--pid={server.pid}", "--nofile=3:")
+
+
+def freeze_etcd(_triad, server):
+    os.kill(members(server)[-1], signal.SIGSTOP)
+
+
+def crash_repeatedly(triad, server):
+    def crash():
+        server.power_off()
+        server.restart()
+
+    _repeat(triad, crash, pause_s=8)
+
+
+def starve_cpu(triad, server):
+    """Let the server and its etcd member run 5 % of the time, without loading the test machine."""
+    pids = server.pid, members(server)[-1]
+
+    def stall():
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        time.sleep(0.95)
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+    _repeat(triad, stall, pause_s=0.05)
+
+
+# --- Disk ---
+
+
+def use_own_volume(triad, server):
+    """Put the state directory on a small file system, so that disk faults affect nothing else."""
+    image = server.folder / "volume.img"
+    server.state.mkdir()
+    triad.final_cleanup.callback(image.unlink, missing_ok=True)
+    try:
+        _run("mkfs.ext4", "-q", "-m0", image, "256M")
+        _run("mount", "-o", "loop", image, server.state)
+    except (OSError, subprocess.CalledProcessError) as error:
+        pytest.skip(f"cannot mount an ext4 image here: {error}")
+    triad.final_cleanup.callback(_run, "umount", "--lazy", server.state)
+    server.state.chmod(0o700)
+
+
+def _volume(server):
+    assert server.state.is_mount(), "disk faults need use_own_volume"
+    return server.state
+
+
+def fill_disk(_triad, server):
+    with (_volume(server) / "filler").open("wb") as filler, suppress(OSError):
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.state).total)
+    assert shutil.disk_usage(server.state).free < 4096
+
+
+def make_disk_read_only(_triad, server):
+    """Stop all writes, as ext4 does after an error. A plain remount fails while files are open."""
+    _run("mount", "-o", "remount,abort", _volume(server))
+
+
+def hang_disk(triad, server):
+    # The shell thaws the volume when its input closes, even if the test is killed.
+    script = 'fsfreeze --freeze "$0" && echo frozen && read _; fsfreeze --unfreeze "$0"'
+    shell = subprocess.Popen(
+        ["sh", "-c", script, _volume(server)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+    )
+    triad.cleanup.enter_context(shell)
+    assert shell.stdout.readline() == b"frozen\n"

@@ -1,0 +1,81 @@
+"""Run `applications` against a triad, and measure what a fault does to them."""
+
+import sys
+import time
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.compat.releases import TODAY
+from tests.support.etcd.cluster import Program
+from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
+
+MAX_WATCH_S = 45.0
+
+STEADY_PERIOD_S = 12.0
+"""Outlasts an etcd lease and a handover, which can interrupt service well after the fault."""
+
+MAX_STEADY_GAP_S = 2.5
+
+
+class Outcome(NamedTuple):
+    """What the applications experienced.
+
+    Attributes:
+        gap_s: The longest time between two new checkouts. It is 1 s without any fault.
+        extra_grants: How often the competitor got a seat of the full pool.
+    """
+
+    gap_s: float
+    lost_leases: int
+    extra_grants: int
+
+    def assert_served(self, max_gap_s):
+        """Check that checkouts resumed in time, and that the holders kept their seats."""
+        assert self.gap_s <= max_gap_s, self
+        assert self.lost_leases == 0, self
+        assert self.extra_grants == 0, self
+
+
+class Workload:
+    """Starts the applications on a client machine. They run until the triad is closed."""
+
+    def __init__(self, triad, *, host="pc1", source=TODAY, servers=SERVERNAME, seats=POOL_SEATS):
+        self._ttl_s = triad.ttl_s
+        script = Path(__file__).with_name("applications.py")
+        command = triad.network.machines[host].command(sys.executable, script, servers, seats)
+        self._program = Program(command, triad.directory / host)
+        self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.folder)}
+        triad.cleanup.callback(self._program.kill)
+        self._program.restart()
+        wait_for(lambda: self.times_of("granted") or self.times_of("failed"), "the first checkout")
+        self._started_at = time.monotonic()
+
+    def times_of(self, kind):
+        """Return the times of all events of a kind, in order."""
+        assert self._program.is_running, self._program.said
+        lines = self._program.said.split("\n")[:-1]
+        return sorted(float(line.split()[1]) for line in lines if line.startswith(f"{kind} "))
+
+    def watch(self, *, min_s=0.0, max_s=MAX_WATCH_S):
+        """Wait until service is steady, at most ``max_s``. Return the outcome since the start."""
+        since = time.monotonic()
+        time.sleep(min_s)
+        while time.monotonic() < since + max_s and not self._is_steady(since):
+            time.sleep(POLL_INTERVAL_S)
+        return Outcome(
+            gap_s=max(end - start for start, end in self._gaps(self._started_at)),
+            lost_leases=len(self.times_of("lost")),
+            extra_grants=len(self.times_of("overdrawn")),
+        )
+
+    def _gaps(self, since):
+        grants = [at for at in self.times_of("granted") if at > since]
+        return pairwise([since, *grants, time.monotonic()])
+
+    def _is_steady(self, since):
+        """Whether checkouts have worked for a while, during which every lease was renewed."""
+        recoveries = [end for start, end in self._gaps(since) if end - start > MAX_STEADY_GAP_S]
+        recovered_at = max(recoveries, default=since)
+        has_renewed = self.times_of("held-until")[-1] > recovered_at + self._ttl_s
+        return has_renewed and time.monotonic() > recovered_at + STEADY_PERIOD_S
