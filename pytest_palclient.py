@@ -28,14 +28,8 @@ STATE_VARIABLE = "WIN_PD_OVERRIDE_LOCAL_APPDATA" if os.name == "nt" else "XDG_ST
 """The environment variable that relocates the state directory, where borrowed seats are stored."""
 
 _ENTRY_POINT = "fakeserver"
-_CONNECTION_VARIABLES = (
-    "PALCLIENT_SERVERNAME",
-    "PALCLIENT_INI",
-    "PALCLIENT_TLS",
-    "PALCLIENT_CAFILE",
-    "PALCLIENT_PROXY",
-    "PALCLIENT_ACCESS_KEY",
-)
+# Recorded by prefix, because the table of settings cannot be imported until a fixture runs.
+_VARIABLE_PREFIX = "PALCLIENT_"
 # An attribute of pytest's config (pytest 6 has no stash), and a key in the input of xdist workers.
 _INHERITED_KEY = "palclient_inherited"
 
@@ -245,7 +239,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any, None]:
     """Record the shell's connection settings before pytest-env or a ``conftest.py`` sets others."""
     vars(early_config)[_INHERITED_KEY] = {
-        name: os.environ[name] for name in _CONNECTION_VARIABLES if name in os.environ
+        name: value for name, value in os.environ.items() if name.startswith(_VARIABLE_PREFIX)
     }
     yield
 
@@ -269,7 +263,7 @@ def _find_inherited_settings(config: pytest.Config) -> dict[str, str]:
     except OSError:
         return {}
     variables = (variable.partition("=") for variable in initial.split("\0"))
-    return {name: value for name, _, value in variables if name in _CONNECTION_VARIABLES}
+    return {name: value for name, _, value in variables if name.startswith(_VARIABLE_PREFIX)}
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -7,6 +7,17 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import cast
 
 from palclient import logs
+from palclient.connection_settings import (
+    ACCESS_KEY,
+    CA_FILE,
+    FALSE_VALUES,
+    INI_FILE,
+    PROXY,
+    SERVERS,
+    TLS,
+    TRUE_VALUES,
+    Setting,
+)
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.directories import is_frozen as is_frozen
 from palclient.environment import Environment, get_environment
@@ -14,8 +25,6 @@ from palclient.errors import ConfigError, IniError, ServerNameError
 from palclient.flexnet_settings import Outranking as Outranking
 from palclient.flexnet_settings import find_outranking as find_outranking
 from palclient.formats.access_key import (
-    ACCESS_KEY_VARIABLE,
-    INI_KEY,
     AccessKey,
     find_misplaced_keys,
     read_access_key,
@@ -32,7 +41,7 @@ from palclient.formats.ini_servername_lint import (
 )
 from palclient.formats.ini_settings_lint import find_ignored_settings, format_unused_file_warnings
 from palclient.formats.proxy import HttpProxy
-from palclient.formats.proxy_settings import PROXY_VARIABLE, ProxySettings, read_proxy_settings
+from palclient.formats.proxy_settings import ProxySettings, read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.secrecy import register_safe_path
@@ -47,22 +56,6 @@ APPLICATION_DIRECTORY = "directory of the application"
 _VARIABLE_PREFIX = "variable "
 # The `SearchStep.found` of a file that the search has passed for this reason.
 EMPTY_SERVERNAME = "has an empty SERVERNAME"
-
-SERVERNAME_VARIABLE = "PALCLIENT_SERVERNAME"
-INI_VARIABLE = "PALCLIENT_INI"
-_TLS_VARIABLE = "PALCLIENT_TLS"
-CA_VARIABLE = "PALCLIENT_CAFILE"
-VARIABLES = (
-    SERVERNAME_VARIABLE,
-    INI_VARIABLE,
-    _TLS_VARIABLE,
-    CA_VARIABLE,
-    PROXY_VARIABLE,
-    ACCESS_KEY_VARIABLE,
-)
-PATH_VARIABLES = (INI_VARIABLE, CA_VARIABLE)
-_TRUE_VALUES = frozenset({"yes", "true", "on", "1"})
-_FALSE_VALUES = frozenset({"no", "false", "off", "0"})
 
 # The files that this process has saved. A new file may override the result of an earlier search.
 saved_files: list[str] = []
@@ -209,26 +202,29 @@ class SettingsFiles(Value):
     empty: tuple[IniDocument, ...]
     prefers_empty: bool
 
-    def choose(self, key: str) -> IniDocument | None:
+    def choose(self, setting: Setting) -> IniDocument | None:
         """Return the file from which to read a setting."""
-        if key in list_user_overrides(self.main):
+        if setting.key in list_user_overrides(self.main):
             return self.main
-        document = self.choose_site_or_main(key)
-        if not self.empty or (has_value(document, key) and not self.prefers_empty):
+        document = self.choose_site_or_main(setting.key)
+        if not self.empty or (get_value(document, setting) and not self.prefers_empty):
             return document
-        return next((other for other in self.empty if has_value(other, key)), document)
+        return next((other for other in self.empty if get_value(other, setting)), document)
 
     def choose_site_or_main(self, *keys: str) -> IniDocument | None:
         """Return the site's file if it sets any of ``keys``, or else the main file."""
         return self.site if self.site is not None and any(map(self.site.find, keys)) else self.main
 
 
-def has_value(document: IniDocument | None, key: str) -> bool:
-    """Return whether an INI file with a SERVERNAME line gives a setting a nonempty value."""
-    if document is None or (servername_entry := document.find()) is None:
-        return False
-    entry = document.find(key, section=servername_entry.section if key == INI_KEY else None)
-    return entry is not None and bool(entry.value)
+def get_value(document: IniDocument | None, setting: Setting) -> str:
+    """Return the value of a setting in an INI file; empty if unset."""
+    if document is None:
+        return ""
+    servername_entry = document.find() if setting.is_secret else None
+    entry = document.find(
+        setting.key, section=servername_entry.section if servername_entry else None
+    )
+    return "" if entry is None else entry.value
 
 
 def find_servername(
@@ -294,8 +290,8 @@ def find_servername(
         bypassed = _list_bypassed_settings(config, ini, app, names, environment)
         config = replace(config, ignored=bypassed)
 
-    proxy_settings, proxy_warnings = read_proxy_settings(proxy, environ, files.choose("PROXY"))
-    key, key_warning = read_access_key(access_key, environ, files.choose(INI_KEY))
+    proxy_settings, proxy_warnings = read_proxy_settings(proxy, environ, files.choose(PROXY))
+    key, key_warning = read_access_key(access_key, environ, files.choose(ACCESS_KEY))
     config = replace(
         config,
         tls=_prevent_tls_downgrade(config, tls, is_override=is_override),
@@ -327,17 +323,17 @@ def _merge_tls_settings(environ: Mapping[str, str], files: SettingsFiles) -> Tls
 
     A file with an empty SERVERNAME can turn TLS on, but never off.
     """
-    tls = read_tls_settings(environ, files.choose_site_or_main("TLS", "CAFILE"))
+    tls = read_tls_settings(environ, files.choose_site_or_main(TLS.key, CA_FILE.key))
     overrides = list_user_overrides(files.main)
-    if "TLS" in overrides:
+    if TLS.key in overrides:
         user_tls = read_tls_settings(environ, files.main)
         tls = replace(tls, wanted=user_tls.wanted, source=user_tls.source)
     for document in files.empty:
         other_tls = read_tls_settings(environ, document)
         if other_tls.wanted and not tls.wanted:
             tls = other_tls
-    if files.empty or "CAFILE" in overrides:
-        ca_tls = read_tls_settings(environ, files.choose("CAFILE"))
+    if files.empty or CA_FILE.key in overrides:
+        ca_tls = read_tls_settings(environ, files.choose(CA_FILE))
         if ca_tls.wanted and ca_tls.ca_file:
             tls = replace(tls, ca_file=ca_tls.ca_file, ca_source=ca_tls.ca_source)
     return tls
@@ -350,7 +346,7 @@ def _prevent_tls_downgrade(config: Config, tls: TlsSettings, *, is_override: boo
     entered the server (``is_override``), the earlier settings are reused. Otherwise, IniError is
     raised.
     """
-    is_set_by_environment = tls.source == f"{_VARIABLE_PREFIX}{_TLS_VARIABLE}"
+    is_set_by_environment = tls.source == f"{_VARIABLE_PREFIX}{TLS.variable}"
     for path, reason in config.skipped:
         previous_tls = user_file_tls.get(path)
         if previous_tls is None or tls.wanted or is_set_by_environment:
@@ -384,7 +380,7 @@ def inherits_site_settings(document: IniDocument | None) -> bool:
     if document is None or (servername_entry := document.find()) is None:
         return False
     entry = document.find(SITE_SETTINGS_KEY, section=servername_entry.section)
-    return entry is not None and entry.value.lower() in _TRUE_VALUES
+    return entry is not None and entry.value.lower() in TRUE_VALUES
 
 
 def list_user_overrides(document: IniDocument | None) -> list[str]:
@@ -526,15 +522,15 @@ def _find_servername_source(
     if servers is not None:
         return _config_from_argument(servers), []
     if ini is not None:
-        return _load_named_file(_validate_ini_path(ini), "argument ini=", trail)
-    value = _read_variable(SERVERNAME_VARIABLE, environment, trail)
+        return _load_named_file(_validate_ini_path(ini), f"argument {INI_FILE.argument}=", trail)
+    value = _read_variable(SERVERS.variable, environment, trail)
     if value:
-        servername = parse_servername(value, source=SERVERNAME_VARIABLE)
-        source = f"{_VARIABLE_PREFIX}{SERVERNAME_VARIABLE}"
+        servername = parse_servername(value, source=SERVERS.variable)
+        source = f"{_VARIABLE_PREFIX}{SERVERS.variable}"
         return _make_config(servername, source, value, trail), []
-    path = _read_variable(INI_VARIABLE, environment, trail)
+    path = _read_variable(INI_FILE.variable, environment, trail)
     if path:
-        return _load_named_file(path, f"{_VARIABLE_PREFIX}{INI_VARIABLE}", trail)
+        return _load_named_file(path, f"{_VARIABLE_PREFIX}{INI_FILE.variable}", trail)
     return _search_directories(app, tuple(ini_names), environment, trail)
 
 
@@ -551,9 +547,9 @@ def _list_effective_documents(
     """
     if ini is not None:
         return [read_ini(_validate_ini_path(ini))]
-    if _read_variable(SERVERNAME_VARIABLE, environment, []):
+    if _read_variable(SERVERS.variable, environment, []):
         return []
-    if path := _read_variable(INI_VARIABLE, environment, []):
+    if path := _read_variable(INI_FILE.variable, environment, []):
         return [read_ini(path)]
     candidates = _iter_candidate_paths(app, ini_names, environment, [], skipped)
     documents = []
@@ -569,7 +565,7 @@ def _list_bypassed_settings(
 ) -> tuple[str, ...]:
     """Return warnings for INI settings that are ignored because SERVERNAME is set elsewhere."""
     # Repeat the search without the overrides, to find the file that would otherwise apply.
-    ini_only = {INI_VARIABLE: environment.environ.get(INI_VARIABLE, "")}
+    ini_only = {INI_FILE.variable: environment.environ.get(INI_FILE.variable, "")}
     try:
         _, documents = _find_servername_source(
             None, ini, app, names, replace(environment, environ=ini_only)
@@ -584,11 +580,11 @@ def _list_bypassed_settings(
 
 def read_tls_settings(environ: Mapping[str, str], document: IniDocument | None) -> TlsSettings:
     """Read and validate the TLS settings. Environment variables override the INI file."""
-    tls_value, source = _read_setting(_TLS_VARIABLE, "TLS", environ, document)
-    ca_file, ca_source = _read_setting(CA_VARIABLE, "CAFILE", environ, document)
-    if tls_value and tls_value.lower() not in _TRUE_VALUES | _FALSE_VALUES:
+    tls_value, source = read_setting(TLS, environ, document)
+    ca_file, ca_source = read_setting(CA_FILE, environ, document)
+    if tls_value and tls_value.lower() not in TRUE_VALUES | FALSE_VALUES:
         problem = f"TLS must be yes or no, got {escape_unprintable(tls_value)}"
-        if document and source == document.path and (entry := document.find("TLS")):
+        if document and source == document.path and (entry := document.find(TLS.key)):
             raise ConfigError(
                 f"{source}, line {entry.line}: {problem}.", path=source, line=entry.line
             )
@@ -599,29 +595,27 @@ def read_tls_settings(environ: Mapping[str, str], document: IniDocument | None) 
     register_safe_path(ca_file)
     return TlsSettings(
         # A CA file implies TLS.
-        wanted=tls_value.lower() in _TRUE_VALUES if tls_value else bool(ca_file),
+        wanted=tls_value.lower() in TRUE_VALUES if tls_value else bool(ca_file),
         ca_file=ca_file or None,
         source=source,
         ca_source=ca_source,
     )
 
 
-def _read_setting(
-    variable: str, key: str, environ: Mapping[str, str], document: IniDocument | None
+def read_setting(
+    setting: Setting, environ: Mapping[str, str], document: IniDocument | None
 ) -> tuple[str, str]:
     """Return a setting and its source, from the environment or the INI file; empty if unset."""
-    value = (environ.get(variable) or "").strip()
-    if value:
-        return value, f"{_VARIABLE_PREFIX}{variable}"
-    entry = None if document is None else document.find(key)
-    if document is None or entry is None or not entry.value:
-        return "", ""
-    return entry.value, document.path or "the INI file"
+    if value := (environ.get(setting.variable) or "").strip():
+        return value, f"{_VARIABLE_PREFIX}{setting.variable}"
+    if document is not None and (value := get_value(document, setting)):
+        return value, document.path or "the INI file"
+    return "", ""
 
 
 def _config_from_argument(servers: object) -> Config:
     """Build the configuration from an explicit ``servers`` argument."""
-    place = "argument servers="
+    place = f"argument {SERVERS.argument}="
     if isinstance(servers, str):
         return _make_config(parse_servername(servers, source=place), place, servers, [])
     if isinstance(servers, ServerName):
@@ -729,7 +723,7 @@ def _make_not_found_error(
         file_error = IniError(
             f"{reason}, and no other file sets SERVERNAME.",
             path=path,
-            advice=f"Set SERVERNAME in one of these files, or set {SERVERNAME_VARIABLE}.",
+            advice=f"Set SERVERNAME in one of these files, or set {SERVERS.variable}.",
         )
     if file_error is not None:
         file_error.advice = f"{file_error.advice}\n{_format_search_trail(trail)}"
@@ -739,7 +733,7 @@ def _make_not_found_error(
         f"{_format_search_trail(trail)}\n"
         f"Create {names[-1]} in one of these directories, containing:\n"
         "    [License]\n    SERVERNAME=27000@lic1,27000@lic2,27000@lic3\n"
-        f"or set the {SERVERNAME_VARIABLE} environment variable to such a value."
+        f"or set the {SERVERS.variable} environment variable to such a value."
     )
     # A notebook has no application directory, so its user may expect the working directory.
     if local_file := next(filter(os.path.isfile, names), None):

@@ -18,7 +18,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
-KEY_VARIABLE = "PALCLIENT_ACCESS_KEY"
+from palclient.connection_settings import SECRETS
+
 MIN_SECRET_LENGTH = 16  # of an access key
 
 # The patterns are compiled on first use, since most applications never need them.
@@ -31,7 +32,12 @@ PRIVATE_KEY = (
     r"|MC4CAQAwBQYDK2Vw[A-Za-z0-9+/=]*+|LS0tLS1CRUdJTiBQUklWQVRF[A-Za-z0-9+/=]*+"
     r"|0\.\\x02\\x01\\x000\\x05\\x06\\x03\+ep.*"
 )
-_LABELED_KEY = r"(?i)((?:ACCESS[_-]?KEY=|--access-key |Bearer )[\"']?)([^\s\"']{16,})"
+SECRET_NAMES = "|".join(
+    name for secret in SECRETS for name in (secret.variable, secret.key) if name
+)
+_LABELED_KEY = (
+    rf"(?i)((?:(?:{SECRET_NAMES}|ACCESS[_-]?KEY)=|--access-key |Bearer )[\"']?)([^\s\"']{{16,}})"
+)
 # The output of `openssl rand -hex`. Excludes public keys (64 digits), serial numbers, signatures,
 # and parts of paths or of longer strings.
 _HEX_KEY = (
@@ -116,7 +122,8 @@ def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True)
         return "*" * (len(secret) if keeps_length else 3)
 
     text = re.sub(PRIVATE_KEY, lambda match: mask(match[0]), text, flags=re.IGNORECASE)
-    for key in (os.environ.get(KEY_VARIABLE, "").strip(), *_registered_keys):
+    environment_keys = [os.environ.get(secret.variable, "").strip() for secret in SECRETS]
+    for key in (*environment_keys, *_registered_keys):
         if len(key) >= MIN_SECRET_LENGTH:
             # A key that was mistaken for a host name may have been converted to lowercase.
             text = text.replace(key, mask(key)).replace(key.lower(), mask(key))

@@ -12,15 +12,13 @@ from typing import cast
 
 from palclient.atomic_write import create_file, replace_file
 from palclient.config import (
-    INI_VARIABLE,
     OVERRIDDEN_SETTINGS_KEY,
-    SERVERNAME_VARIABLE,
     SITE_SETTINGS_KEY,
     Config,
     ServerOverride,
     find_servername,
     find_site_config,
-    has_value,
+    get_value,
     inherits_site_settings,
     list_documents,
     list_site_documents,
@@ -30,6 +28,7 @@ from palclient.config import (
     user_file_tls,
     validate_search_arguments,
 )
+from palclient.connection_settings import CA_FILE, INI_FILE, INI_OPTIONS, SERVERS, TLS
 from palclient.directories import USER_DIRECTORY
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
@@ -47,7 +46,6 @@ from palclient.text.lexical import QUOTES
 from palclient.values import quoted, replace
 
 SECTION = "License"
-_CONNECTION_KEYS = ("TLS", "CAFILE", "PROXY", INI_KEY)
 _LINE_END = r"\r\n|\r|\n"
 
 
@@ -182,7 +180,7 @@ def _list_earlier_documents(
     path: Path, names: tuple[str, ...], environment: Environment
 ) -> list[IniDocument]:
     """Return the files with an empty SERVERNAME that the search passes on its way to ``path``."""
-    if environment.environ.get(INI_VARIABLE, "").strip():
+    if environment.environ.get(INI_FILE.variable, "").strip():
         return []
     documents = list_documents(environment.application_directory(), names)
     documents += _list_user_documents(str(path.parent), names)
@@ -196,10 +194,10 @@ def _find_overriding_source(
 
     Returns its description and file path, or ``("", None)`` if there is none.
     """
-    if environment.environ.get(SERVERNAME_VARIABLE, "").strip():
-        return f"the environment variable {SERVERNAME_VARIABLE}", None
-    if (ini_path := environment.environ.get(INI_VARIABLE, "")).strip():
-        return f"the file {ini_path} (set by {INI_VARIABLE})", ini_path
+    if environment.environ.get(SERVERS.variable, "").strip():
+        return f"the environment variable {SERVERS.variable}", None
+    if (ini_path := environment.environ.get(INI_FILE.variable, "")).strip():
+        return f"the file {ini_path} (set by {INI_FILE.variable})", ini_path
     for document in list_documents(environment.application_directory(), names):
         if not has_empty_servername(document):
             return f"the file {document.path} next to the application", document.path
@@ -229,7 +227,7 @@ def _write_user_file(
     settings = _collect_extra_settings(override, document, site_documents, earlier_documents)
     if previous_tls and previous_tls.ca_file and previous_tls.ca_source == str(path):
         # Latin-1 maps each byte to one character, so the path's bytes are written unchanged.
-        settings["CAFILE"] = os.fsencode(previous_tls.ca_file).decode("latin-1")
+        settings[CA_FILE.key] = os.fsencode(previous_tls.ca_file).decode("latin-1")
     for name, value in settings.items():
         content = _set_ini_value(content, name, value)
     if content == document.raw:
@@ -281,7 +279,7 @@ def _collect_extra_settings(
     earlier_documents: list[IniDocument],
 ) -> dict[str, str]:
     """Return the INI settings to save along with SERVERNAME, such as TLS and the access key."""
-    settings = {"TLS": "yes"} if override.tls else {}
+    settings = {TLS.key: "yes"} if override.tls else {}
     if override.access_key is not None:
         key = override.access_key.header[1].removeprefix("Bearer ")
         # The parser strips one pair of quotes, so protect a key that starts with a quote.
@@ -306,9 +304,13 @@ def _collect_extra_settings(
 
 def _list_own_settings(document: IniDocument) -> list[str]:
     """Return the settings next to an empty SERVERNAME, which also apply to the saved server."""
-    keys = [key for key in _CONNECTION_KEYS if key != "TLS" and has_value(document, key)]
-    if document.find() and read_tls_settings({}, document).wanted:
-        keys.append("TLS")
+    if document.find() is None:
+        return []
+    keys = [
+        option.key for option in INI_OPTIONS if option is not TLS and get_value(document, option)
+    ]
+    if read_tls_settings({}, document).wanted:
+        keys.append(TLS.key)
     return keys
 
 
@@ -317,7 +319,7 @@ def _set_ini_value(content: bytes, name: str, value: str) -> bytes:
     document = read_ini(content)
     servername_entry = document.servername_entry()
     # TLS is valid in any section; other settings must be in the same section as SERVERNAME.
-    entry = document.find(name, section=None if name == "TLS" else servername_entry.section)
+    entry = document.find(name, section=None if name == TLS.key else servername_entry.section)
     if entry is not None:
         quote_size = len(document.encode(entry.quote))
         start = entry.span[0] - quote_size

@@ -16,12 +16,8 @@ from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.base import BaseClient
 from palclient.client.connection.fingerprints import make_absolute
 from palclient.client.sessions.session import ClusterSession
-from palclient.config import (
-    PATH_VARIABLES,
-    VARIABLES,
-    ServerOverride,
-    validate_search_arguments,
-)
+from palclient.config import ServerOverride, validate_search_arguments
+from palclient.connection_settings import PATH_VARIABLES, VARIABLES
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.runtime.process_exit import ForkSafeLock, resume_callbacks

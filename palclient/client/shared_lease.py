@@ -26,12 +26,13 @@ from palclient.client.default_clients import (
     store_bounded,
 )
 from palclient.client.lease import Lease
+from palclient.connection_settings import ACCESS_KEY
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.errors import LeaseLost, PalError, TriadUnavailable
-from palclient.formats.access_key import ACCESS_KEY_VARIABLE, AccessKey, parse_access_key
+from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import monotonic
@@ -117,7 +118,7 @@ def share_lease(
     limits = CheckoutTimeouts(timeout_s=remaining_s, wait_s=limits.wait_s)
     if session.has_servers and (config := loader.config) is not None:
         # Include explicit access keys, so that another caller's INI file cannot replace them.
-        seat_spec = (request, sources, os.environ.get(ACCESS_KEY_VARIABLE))
+        seat_spec = (request, sources, os.environ.get(ACCESS_KEY.variable))
         ini_path = make_absolute(config.path)
         key = _LeaseSharingKey(arguments, environment, seat_spec, session.route.key, ini_path)
     checkout = partial(client.checkout, feature, version=version, count=count, **options)

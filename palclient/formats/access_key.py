@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from palclient.connection_settings import ACCESS_KEY, SETTINGS
 from palclient.errors import ConfigError, IniError
 from palclient.formats.ini import IniDocument, IniWarning
-from palclient.secrecy import KEY_VARIABLE, hide_secrets, register_secret
+from palclient.secrecy import SECRET_NAMES, hide_secrets, register_secret
 
-ACCESS_KEY_VARIABLE = KEY_VARIABLE
-INI_KEY = "LICENSE_ACCESS_KEY"
+INI_KEY = ACCESS_KEY.key
 # Well below the header size limits of servers and proxies.
 MAX_KEY_LENGTH = 1000
 _KEY_FORMAT = "a single word of ASCII letters, digits and punctuation"
@@ -77,7 +77,7 @@ def read_access_key(
     """
     key = parse_access_key(argument)
     if key is None:
-        key = parse_access_key(environ.get(ACCESS_KEY_VARIABLE), f"variable {ACCESS_KEY_VARIABLE}")
+        key = parse_access_key(environ.get(ACCESS_KEY.variable), f"variable {ACCESS_KEY.variable}")
     if key is not None or document is None:
         return key, ""
     servername_entry = document.find()
@@ -99,7 +99,7 @@ def reject_appended_key(document: IniDocument) -> None:
     ``echo ... >> file`` does this when the file has no trailing newline. Without this check, the
     error for the other setting would print the secret.
     """
-    for name in ("SERVERNAME", "TLS", "CAFILE", "PROXY"):
+    for name in (setting.key for setting in SETTINGS if setting.key and not setting.is_secret):
         for entry in document.entries(name):
             if f"{INI_KEY}=" in entry.value.upper():
                 raise IniError(
@@ -126,4 +126,4 @@ def find_misplaced_keys(document: IniDocument) -> tuple[IniWarning, ...]:
 def hide_access_key(line: str, *, guesses: bool = True) -> str:
     """Redact the access key in an INI line, even if the setting is misspelled."""
     line = hide_secrets(line, guesses=guesses)
-    return re.sub(r"(?i)(ACCESS[_ -]?KEY\s*[=:]\s*)\S.*", r"\1***", line)
+    return re.sub(rf"(?i)((?:{SECRET_NAMES}|ACCESS[_ -]?KEY)\s*[=:]\s*)\S.*", r"\1***", line)

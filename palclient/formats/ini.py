@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator
 from functools import lru_cache
 
+from palclient.connection_settings import SERVERS
 from palclient.errors import IniError
 from palclient.formats.ini_corruption import is_zero_filled
 from palclient.formats.servername import parse_servername
@@ -20,7 +21,7 @@ from palclient.text.lexical import LINE_END, QUOTES, WHITESPACE
 from palclient.text.source import FileFormatSpec, FileSource, read_source, reject_nul_bytes
 from palclient.values import Value, field, replace
 
-KEY = "SERVERNAME"
+KEY = SERVERS.key
 INI_NAMES = ("Palisade_NetworkClient.ini", "palclient.ini")
 # In SERVERNAME's section of a user file: inherit the other settings from the site file.
 SITE_SETTINGS_KEY = "LICENSE_SITE_SETTINGS"

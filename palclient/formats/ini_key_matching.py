@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+from palclient.connection_settings import INI_OPTIONS
+
 _TRUE_VALUES = frozenset({"yes", "true", "on", "1", "require", "required", "enabled"})
 # A key may be prefixed with a shell command or the section name.
 _PREFIX = "(?:EXPORT|SETX?|ECHO|ENV|LICENSE)?(?:PALCLIENT)?"
@@ -31,9 +33,10 @@ def normalize_key_name(name: str) -> str:
 
 def match_known_alias(name: str) -> str:
     """Return the setting that a normalized name is a common alias for, or an empty string."""
-    for key, pattern in _ALIAS_PATTERNS.items():
-        if re.fullmatch(_PREFIX + pattern, name):
-            return key
+    for option in INI_OPTIONS:
+        pattern = _ALIAS_PATTERNS.get(option.key, option.key.replace("_", ""))
+        if not option.is_secret and re.fullmatch(_PREFIX + pattern, name):
+            return option.key
     return ""
 
 

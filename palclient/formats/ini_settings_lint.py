@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 from typing import NamedTuple
 
+from palclient.connection_settings import FALSE_VALUES, INI_OPTIONS, TLS
 from palclient.formats.ini import IniDocument, IniWarning
 from palclient.formats.ini_key_matching import (
     match_known_alias,
@@ -19,18 +20,20 @@ from palclient.formats.ini_key_matching import (
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import LINE_END, WHITESPACE
 
-KEYS = ("TLS", "CAFILE", "PROXY")
-_FALSE_VALUES = frozenset({"no", "false", "off", "0", "none"})
+# INI key -> environment variable. `access_key` has the checks for the secret.
+KEYS = {option.key: option.variable for option in INI_OPTIONS if not option.is_secret}
+_TEXT_KEYS = [key for key in KEYS if key != TLS.key]  # TLS is a switch.
+_FALSE_VALUES = FALSE_VALUES | {"none"}
 _MAX_WARNINGS = 20
 
-_KEY_FRAGMENTS = ("TLS", "TSL", "SSL", "CA", "PROXY")
-_KEY_PATTERN = "(?ai)(TLS|CAFILE|PROXY)"
+_KEY_FRAGMENTS = (*KEYS, "TSL", "SSL", "CA")
+_KEY_PATTERN = f"(?ai)({'|'.join(KEYS)})"
 _COMMENT_PATTERN = r"(?i)[\s\ufeff]*(?:[;#]|//|rem\s)"
 _SECTION_HEADER_PATTERN = r"[\s\ufeff]*\["
 # The range U+FF21 to U+FF5A covers the full-width letters of East Asian keyboards.
 _FIRST_WORD_PATTERN = r"(?a)[^\w\uff21-\uff5a]*[\w\uff21-\uff5a-]*\W*"
-_APPENDED_SETTING_PATTERN = r"(TLS(?==(?i:yes|true|on|1)$)|CAFILE(?==)|PROXY(?==))"
-_SECOND_SETTING_PATTERN = r"(?ai)[ ,\t](TLS|CAFILE|PROXY) *="
+_APPENDED_SETTING_PATTERN = rf"(TLS(?==(?i:yes|true|on|1)$)|(?:{'|'.join(_TEXT_KEYS)})(?==))"
+_SECOND_SETTING_PATTERN = rf"(?ai)[ ,\t]({'|'.join(KEYS)}) *="
 
 
 class _Problem(NamedTuple):
@@ -62,11 +65,10 @@ def format_unused_file_warnings(
     settings are always reported, and valid ones only if no environment variable replaces them.
     """
     warnings = list(find_ignored_settings(document))  # Malformed or overridden lines.
-    for key in KEYS:
+    for key, variable in KEYS.items():
         entry = document.find(key)
         if entry is None or not entry.value or entry.value.lower() in _FALSE_VALUES:
             continue
-        variable = f"PALCLIENT_{key}"
         if not environ.get(variable):
             message = (
                 f"This {key} is ignored: {reason}. Set it next to SERVERNAME, or in {variable}."
@@ -104,7 +106,7 @@ def _find_malformed_lines(document: IniDocument) -> Iterator[tuple[int, str, str
 
 def _find_wrapped_values(document: IniDocument) -> Iterator[tuple[int, str, str]]:
     """Yield ``(line number, key, reason)`` for settings whose value wrapped to the next line."""
-    for key in ("CAFILE", "PROXY"):
+    for key in _TEXT_KEYS:
         entry = document.find(key)
         if entry is None or entry.value:
             continue

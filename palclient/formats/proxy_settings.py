@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from palclient.connection_settings import PROXY
 from palclient.errors import ConfigError
 from palclient.formats.ini import IniDocument
 from palclient.formats.proxy import HttpProxy
 from palclient.values import Value
 
-PROXY_VARIABLE = "PALCLIENT_PROXY"
+_ARGUMENT_SOURCE = f"argument {PROXY.argument}="
 _STANDARD_VARIABLES = (
     "HTTP_PROXY",
     "http_proxy",
@@ -34,7 +35,7 @@ class ProxySettings(Value):
     hint: str = ""
 
 
-def parse_proxy_setting(value: object, source: str = "argument proxy=") -> HttpProxy | str:
+def parse_proxy_setting(value: object, source: str = _ARGUMENT_SOURCE) -> HttpProxy | str:
     """Return ``"none"``, ``"system"`` or a proxy. Raises ConfigError."""
     if isinstance(value, HttpProxy):
         return value
@@ -55,15 +56,15 @@ def read_proxy_settings(
     source = ""
     warnings: tuple[str, ...] = ()
     if argument is not None:
-        source = "argument proxy="
+        source = _ARGUMENT_SOURCE
         choice = parse_proxy_setting(argument)
-    elif environ.get(PROXY_VARIABLE, "").strip():
-        source = f"variable {PROXY_VARIABLE}"
-        choice = parse_proxy_setting(environ[PROXY_VARIABLE], source)
-    elif document is not None and (entry := document.find("PROXY")) and entry.value:
+    elif environ.get(PROXY.variable, "").strip():
+        source = f"variable {PROXY.variable}"
+        choice = parse_proxy_setting(environ[PROXY.variable], source)
+    elif document is not None and (entry := document.find(PROXY.key)) and entry.value:
         path = document.path or "the INI file"
         try:
-            choice = parse_proxy_setting(entry.value, "PROXY")
+            choice = parse_proxy_setting(entry.value, PROXY.key)
             source = path
         except ConfigError as error:
             location = f"{path}, line {entry.line}"
@@ -86,5 +87,5 @@ def _make_hint(environ: Mapping[str, str]) -> str:
         return ""
     return (
         f"{name} is set, but palclient is not using a proxy. If the servers are behind the proxy,"
-        f" set PROXY=system in the INI file, or {PROXY_VARIABLE}=system."
+        f" set PROXY=system in the INI file, or {PROXY.variable}=system."
     )

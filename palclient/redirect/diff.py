@@ -8,6 +8,7 @@ from difflib import Match, SequenceMatcher
 from itertools import groupby
 from operator import eq
 
+from palclient.connection_settings import SETTINGS
 from palclient.formats.access_key import hide_access_key
 from palclient.formats.ini import IniDocument
 from palclient.formats.proxy import hide_credentials
@@ -19,9 +20,8 @@ _CONTEXT_LINES = 3  # lines around a change, as in diff(1)
 # A section, or a setting with a value. A key in Base64 may end in "=", but has nothing after it.
 _SETTING = r"\s*(?:\[[^\]]*\]\s*$|(?P<name>[^\s;#=][^=]*)=\s*[^\s=])"
 # palclient's own settings, including likely misspellings of LICENSE_ACCESS_KEY.
-_PALCLIENT_KEY = (
-    r"(?i)SERVERNAME|TLS|CAFILE|PROXY|(?:PALCLIENT|LICEN[CS]E|AC+ES+)?[\w -]?KEY|.*AC+ES+.?KEY"
-)
+_KEYS = "|".join(setting.key for setting in SETTINGS if setting.key)
+_PALCLIENT_KEY = rf"(?i){_KEYS}|(?:PALCLIENT|LICEN[CS]E|AC+ES+)?[\w -]?KEY|.*AC+ES+.?KEY"
 
 # A password-like key, also in a comment or a connection string, and the rest of its line.
 _PASSWORD = re.compile(

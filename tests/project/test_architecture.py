@@ -131,6 +131,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
 
 STDLIB_ONLY = (
     "palclient.atomic_write",
+    "palclient.connection_settings",
     "palclient.errors",
     "palclient.file_in_use",
     "palclient.platforms",

@@ -33,18 +33,14 @@ from palclient.client.connection.fingerprints import (
 from palclient.client.connection.route import LicenseServerRoute, TransportFactory
 from palclient.client.connection.route_cache import RouteCache
 from palclient.config import (
-    CA_VARIABLE,
     EMPTY_SERVERNAME,
-    INI_VARIABLE,
-    PATH_VARIABLES,
-    SERVERNAME_VARIABLE,
-    VARIABLES,
     Config,
     SearchStep,
     ServerOverride,
     find_servername,
     validate_search_arguments,
 )
+from palclient.connection_settings import CA_FILE, INI_FILE, PATH_VARIABLES, SERVERS, VARIABLES
 from palclient.core.checkout import MIN_POLL_INTERVAL_S
 from palclient.core.flow import Flow
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
@@ -236,7 +232,7 @@ class ConfigLoader:
     ) -> BackgroundFileTask | None:
         """Wrap ``read`` in a background task, or return None if it does not access any files."""
         servers = options["servers"]
-        ca_file = self.transport_factory.ca_file or environment.environ.get(CA_VARIABLE)
+        ca_file = self.transport_factory.ca_file or environment.environ.get(CA_FILE.variable)
         reads_ini_files = servers is None or isinstance(servers, ServerOverride)
         if not (ca_file or reads_ini_files):
             return None
@@ -314,7 +310,7 @@ class ConfigLoader:
 
     def _make_timeout_error(self) -> ConfigError:
         """Return the error for a load that timed out, naming the INI file if it is known."""
-        ini = self.search_options["ini"] or self._environment.environ.get(INI_VARIABLE)
+        ini = self.search_options["ini"] or self._environment.environ.get(INI_FILE.variable)
         if not ini and self.config is not None:
             ini = self.config.path
         return ConfigError(
@@ -462,7 +458,7 @@ class ConfigLoader:
 
     def _uses_servername_variable(self, environment: Environment) -> bool:
         """Return whether an environment variable sets the servers, and no argument overrides it."""
-        if not environment.environ.get(SERVERNAME_VARIABLE, "").strip():
+        if not environment.environ.get(SERVERS.variable, "").strip():
             return False
         return self.search_options["servers"] is None and not self.search_options["ini"]
 
@@ -622,7 +618,7 @@ def _hide_files(environment: Environment) -> Environment:
     """Return a copy of ``environment`` in which the search finds no INI file."""
     return replace(
         environment,
-        environ={**environment.environ, INI_VARIABLE: ""},
+        environ={**environment.environ, INI_FILE.variable: ""},
         application_directory=lambda: None,
         config_directories=lambda _: (),
     )

@@ -12,10 +12,11 @@ from palclient import __version__
 from palclient.client.lease import Lease
 from palclient.client.sources.local.key_model import StoredLicenseKey, redact_key
 from palclient.config import ServerOverride
+from palclient.connection_settings import SECRETS
 from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.machine_info import MachineInfo
 from palclient.errors import PalError
-from palclient.formats.access_key import ACCESS_KEY_VARIABLE, hide_access_key
+from palclient.formats.access_key import hide_access_key
 from palclient.text.excerpt import escape_unprintable
 
 
@@ -55,8 +56,8 @@ def format_support_details(
 def hide_keys(key_service: LicenseKeyService, text: str) -> str:
     """Replace access keys and license keys with ``***``, since error messages may quote them."""
     secrets = (
-        key_service.request.arguments["access_key"],
-        os.environ.get(ACCESS_KEY_VARIABLE),
+        *(key_service.request.arguments.get(setting.argument) for setting in SECRETS),
+        *(os.environ.get(setting.variable) for setting in SECRETS),
         *key_service.secrets,
     )
     for secret in secrets:

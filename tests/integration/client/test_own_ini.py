@@ -13,7 +13,7 @@ import palclient
 from fakeserver import FakeTriad
 from palclient import cli
 from palclient.client import default_clients
-from palclient.config import VARIABLES
+from palclient.connection_settings import VARIABLES
 from tests.compat.releases import home
 
 

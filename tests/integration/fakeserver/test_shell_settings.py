@@ -7,13 +7,13 @@ import pytest
 import pytest_palclient
 from fakeserver import FakeTriad
 from fakeserver.fixtures.shell_settings import hide_mismatched_variables
-from palclient import config
+from palclient.connection_settings import VARIABLES
 
 pytestmark = pytest.mark.real
 
 
 def test_the_plugin_knows_every_connection_variable():
-    assert pytest_palclient._CONNECTION_VARIABLES == config.VARIABLES
+    assert all(name.startswith(pytest_palclient._VARIABLE_PREFIX) for name in VARIABLES)
 
 
 @pytest.mark.parametrize("tls", [False, True])
@@ -40,6 +40,7 @@ def test_only_settings_that_match_the_triad_stay(tmp_path, monkeypatch, tls):
             ("PROXY", "system", False),
             ("ACCESS_KEY", "ours", True),
             ("ACCESS_KEY", "theirs", False),
+            ("LOG", "debug", True),
         ]
         for suffix, value, stays in cases:
             name = f"PALCLIENT_{suffix}"
