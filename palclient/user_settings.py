@@ -11,29 +11,24 @@ from pathlib import Path
 from typing import cast
 
 from palclient.atomic_write import create_file, replace_file
-from palclient.config import (
-    OVERRIDDEN_SETTINGS_KEY,
-    SITE_SETTINGS_KEY,
-    Config,
-    ServerOverride,
+from palclient.config.model import Config, ServerOverride
+from palclient.config.search import (
     find_servername,
     find_site_config,
-    get_value,
-    inherits_site_settings,
     list_documents,
     list_site_documents,
-    list_user_overrides,
-    read_tls_settings,
     saved_files,
-    user_file_tls,
     validate_search_arguments,
 )
+from palclient.config.settings_files import get_value, inherits_site_settings, list_user_overrides
+from palclient.config.skipped_files import explain_unusable, read_if_zero_filled
+from palclient.config.tls import read_tls_settings, user_file_tls
 from palclient.connection_settings import CA_FILE, INI_FILE, INI_OPTIONS, SERVERS, TLS
 from palclient.directories import USER_DIRECTORY
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
 from palclient.formats.access_key import INI_KEY
-from palclient.formats.ini import IniDocument, read_ini
+from palclient.formats.ini import OVERRIDDEN_SETTINGS_KEY, SITE_SETTINGS_KEY, IniDocument, read_ini
 from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
@@ -41,7 +36,6 @@ from palclient.platforms.files import make_private
 from palclient.redirect.edit import plan_edit
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, Status, apply_splices
-from palclient.skipped_files import explain_unusable, read_if_zero_filled
 from palclient.text.lexical import QUOTES
 from palclient.values import quoted, replace
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from palclient.cli.arguments import add_server_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_error_json, print_json, print_message, print_result
-from palclient.config import APPLICATION_DIRECTORY, Config, find_overridden, find_servername
+from palclient.config.model import APPLICATION_DIRECTORY, Config
+from palclient.config.search import find_overridden, find_servername
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError
 from palclient.flexnet_settings import Outranking, find_outranking

@@ -33,7 +33,7 @@ def environ(tmp_path, monkeypatch):
         ),
         registry=tuple,
     )
-    for module in ("config", "user_settings", "client.connection.config_loader"):
+    for module in ("config.search", "user_settings", "client.connection.config_loader"):
         monkeypatch.setattr(f"palclient.{module}.get_environment", lambda: environment)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(dialog_controller, "QUIET_S", 0.0)

@@ -32,14 +32,8 @@ from palclient.client.connection.fingerprints import (
 )
 from palclient.client.connection.route import LicenseServerRoute, TransportFactory
 from palclient.client.connection.route_cache import RouteCache
-from palclient.config import (
-    EMPTY_SERVERNAME,
-    Config,
-    SearchStep,
-    ServerOverride,
-    find_servername,
-    validate_search_arguments,
-)
+from palclient.config.model import EMPTY_SERVERNAME, Config, SearchStep, ServerOverride
+from palclient.config.search import find_servername, validate_search_arguments
 from palclient.connection_settings import CA_FILE, INI_FILE, PATH_VARIABLES, SERVERS, VARIABLES
 from palclient.core.checkout import MIN_POLL_INTERVAL_S
 from palclient.core.flow import Flow

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from palclient.client import wall_clock
-from palclient.config import Config, saved_files
+from palclient.config.model import Config
+from palclient.config.search import saved_files
 
 
 def fingerprint_search() -> object:

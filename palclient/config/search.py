@@ -1,39 +1,38 @@
-"""Find SERVERNAME and the related connection settings."""
+"""Search the arguments, the environment and the INI files for SERVERNAME."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import cast
 
-from palclient import logs
-from palclient.connection_settings import (
-    ACCESS_KEY,
-    CA_FILE,
-    FALSE_VALUES,
-    INI_FILE,
-    PROXY,
-    SERVERS,
-    TLS,
-    TRUE_VALUES,
-    Setting,
+from palclient.config.model import (
+    APPLICATION_DIRECTORY,
+    EMPTY_SERVERNAME,
+    VARIABLE_PREFIX,
+    Config,
+    SearchStep,
+    ServerOverride,
+    describe_skipped,
 )
+from palclient.config.settings_files import (
+    SettingsFiles,
+    inherits_site_settings,
+    record_other_files,
+)
+from palclient.config.skipped_files import explain_unusable, warn_about_skipped_file
+from palclient.config.tls import merge_tls_settings, prevent_tls_downgrade
+from palclient.connection_settings import ACCESS_KEY, INI_FILE, PROXY, SERVERS
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
-from palclient.directories import is_frozen as is_frozen
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
-from palclient.flexnet_settings import Outranking as Outranking
-from palclient.flexnet_settings import find_outranking as find_outranking
 from palclient.formats.access_key import (
     AccessKey,
     find_misplaced_keys,
     read_access_key,
     reject_appended_key,
 )
-from palclient.formats.ini import INI_NAMES as INI_NAMES
-from palclient.formats.ini import OVERRIDDEN_SETTINGS_KEY as OVERRIDDEN_SETTINGS_KEY
-from palclient.formats.ini import SITE_SETTINGS_KEY as SITE_SETTINGS_KEY
-from palclient.formats.ini import IniDocument, IniWarning, make_missing_servername_error, read_ini
+from palclient.formats.ini import INI_NAMES, IniDocument, make_missing_servername_error, read_ini
 from palclient.formats.ini_servername_lint import (
     find_ignored_ports,
     find_ignored_servernames,
@@ -41,190 +40,16 @@ from palclient.formats.ini_servername_lint import (
 )
 from palclient.formats.ini_settings_lint import find_ignored_settings, format_unused_file_warnings
 from palclient.formats.proxy import HttpProxy
-from palclient.formats.proxy_settings import ProxySettings, read_proxy_settings
+from palclient.formats.proxy_settings import read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
-from palclient.secrecy import register_safe_path
-from palclient.skipped_files import explain_unusable, warn_about_skipped_file
-from palclient.text.excerpt import escape_unprintable, format_excerpt
-from palclient.values import Value, field, quoted, replace
+from palclient.text.excerpt import format_excerpt
+from palclient.values import quoted, replace
 
 APP = "palclient"
 
-# Prefixes of `Config.source`, by which other code recognizes where a setting came from.
-APPLICATION_DIRECTORY = "directory of the application"
-_VARIABLE_PREFIX = "variable "
-# The `SearchStep.found` of a file that the search has passed for this reason.
-EMPTY_SERVERNAME = "has an empty SERVERNAME"
-
 # The files that this process has saved. A new file may override the result of an earlier search.
 saved_files: list[str] = []
-# The TLS settings last read from each of the user's INI files, if they enable TLS.
-user_file_tls: dict[str, TlsSettings] = {}
-
-Surroundings = Environment  # The name in the first release.
-
-
-class SearchStep(Value):
-    """A location that was searched, as a description or a path, and the result."""
-
-    place: str
-    found: str
-
-    def __str__(self) -> str:
-        return f"{self.place}: {self.found}"
-
-
-class ServerOverride(Value):
-    """A SERVERNAME entered by the user, to try with the current INI file's other settings.
-
-    Pass it as ``servers``. ``tls=True`` enables TLS; False keeps the configured setting.
-    ``access_key`` overrides any other key. ``is_exclusive`` ignores all INI files, as a string in
-    ``servers`` does.
-    """
-
-    servername: ServerName
-    tls: bool = False
-    access_key: AccessKey | None = None
-    is_exclusive: bool = False
-
-
-class TlsSettings(Value):
-    """Whether to use TLS, and which certificates to trust.
-
-    Attributes:
-        wanted: Whether TLS is required.
-        ca_file: A file of trusted certificates, or None for the system's trust store.
-        source: Where ``wanted`` is set, or empty.
-        ca_source: Where ``ca_file`` is set, or empty.
-    """
-
-    wanted: bool = False
-    ca_file: str | None = None
-    source: str = ""
-    ca_source: str = ""
-
-    @property
-    def argument(self) -> bool | str:
-        """These settings as the ``tls`` argument of a client."""
-        if not self.wanted:
-            return False
-        return self.ca_file or True
-
-
-class Config(Value):
-    """The effective SERVERNAME and where it comes from.
-
-    Attributes:
-        servername: The value.
-        source: Where it was found, which is the last entry in ``trail``.
-        trail: Every location that was searched, in order.
-        path: The INI file it comes from, or None.
-        mtime_ns: The file's modification time when it was read.
-        size_bytes: The file's size when it was read.
-        warnings: The warnings about that file.
-        tls: Whether to use TLS.
-        proxy: Whether to use a proxy.
-        ignored: A message for each ignored setting, such as TLS, with its file and line.
-        access_key: The access key, or None. Only its ``source`` can be printed.
-        site_file: The path, ``mtime_ns`` and size of another file whose settings also apply: the
-            site file, or else one with an empty SERVERNAME.
-        key_warning: The message in ``ignored`` about an unusable access key, if any.
-        hidden_paths: Possible site file locations, if the value comes from the user's file.
-        skipped: The user's files that are damaged or inaccessible, as pairs of path and reason.
-        servername_warnings: The messages in ``ignored`` about SERVERNAME lines.
-    """
-
-    servername: ServerName
-    source: str
-    trail: tuple[SearchStep, ...]
-    path: str | None = None
-    mtime_ns: int | None = None
-    size_bytes: int | None = None
-    warnings: tuple[IniWarning, ...] = ()
-    tls: TlsSettings = TlsSettings()
-    proxy: ProxySettings = ProxySettings()
-    ignored: tuple[str, ...] = ()
-    access_key: AccessKey | None = None
-    site_file: tuple[str, int | None, int] | None = field(default=None, repr=False)
-    key_warning: str = field(default="", repr=False)
-    hidden_paths: tuple[str, ...] = field(default=(), compare=False, repr=False)
-    skipped: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    servername_warnings: tuple[str, ...] = field(default=(), repr=False)
-
-    def list_warnings(self) -> list[str]:
-        """Return ``warnings`` and ``ignored``, each with its file and line, and skipped files."""
-        file_warnings = (warning.at(self.path) for warning in self.warnings)
-        return list(dict.fromkeys((*_describe_skipped(self), *file_warnings, *self.ignored)))
-
-    def report_ignored(self) -> None:
-        """Log each ignored setting, or issue a ``RuntimeWarning`` if there is no log handler.
-
-        An ignored SERVERNAME is printed to standard error instead, so ``-W error`` does not raise.
-        """
-        for message in self.ignored:
-            logs.configure_from_environment()
-            if message in self.servername_warnings:
-                logs.warn_visibly(message, "%s", message)
-            elif not logs.write("warning", "%s", message):  # False if there is no log handler.
-                from warnings import warn
-
-                warn(message, RuntimeWarning, stacklevel=2)
-
-    def is_outdated(self) -> bool:
-        """Return whether the file was changed or removed since it was read."""
-        if self.site_file is not None and _has_changed(*self.site_file):
-            return True
-        return self.path is not None and _has_changed(self.path, self.mtime_ns, self.size_bytes)
-
-
-def _has_changed(path: str, mtime_ns: int | None, size_bytes: int | None) -> bool:
-    try:
-        status = os.stat(path)
-    except OSError:
-        return True
-    return (status.st_mtime_ns, status.st_size) != (mtime_ns, size_bytes)
-
-
-class SettingsFiles(Value):
-    """The INI files that supply the settings other than SERVERNAME.
-
-    Attributes:
-        main: The file at which the search ended, if any.
-        site: The site's file, if ``main`` inherits its settings.
-        empty: The files that were passed because their SERVERNAME is empty, in search order.
-        prefers_empty: Whether those take precedence, as they do for a server that the user entered
-            or saved. Otherwise, they only supply the settings that ``main`` omits.
-    """
-
-    main: IniDocument | None
-    site: IniDocument | None
-    empty: tuple[IniDocument, ...]
-    prefers_empty: bool
-
-    def choose(self, setting: Setting) -> IniDocument | None:
-        """Return the file from which to read a setting."""
-        if setting.key in list_user_overrides(self.main):
-            return self.main
-        document = self.choose_site_or_main(setting.key)
-        if not self.empty or (get_value(document, setting) and not self.prefers_empty):
-            return document
-        return next((other for other in self.empty if get_value(other, setting)), document)
-
-    def choose_site_or_main(self, *keys: str) -> IniDocument | None:
-        """Return the site's file if it sets any of ``keys``, or else the main file."""
-        return self.site if self.site is not None and any(map(self.site.find, keys)) else self.main
-
-
-def get_value(document: IniDocument | None, setting: Setting) -> str:
-    """Return the value of a setting in an INI file; empty if unset."""
-    if document is None:
-        return ""
-    servername_entry = document.find() if setting.is_secret else None
-    entry = document.find(
-        setting.key, section=servername_entry.section if servername_entry else None
-    )
-    return "" if entry is None else entry.value
 
 
 def find_servername(
@@ -278,10 +103,10 @@ def find_servername(
         empty=(*documents[:-1], *site_documents[:-1]),
         prefers_empty=is_override or config.source.startswith(USER_DIRECTORY),
     )
-    config = _record_other_files(config, files)
+    config = record_other_files(config, files)
 
     environ = environment.environ
-    tls = _merge_tls_settings(environ, files)
+    tls = merge_tls_settings(environ, files)
     if isinstance(override, ServerOverride):
         access_key = override.access_key or access_key
         if override.tls and not tls.wanted:
@@ -294,101 +119,16 @@ def find_servername(
     key, key_warning = read_access_key(access_key, environ, files.choose(ACCESS_KEY))
     config = replace(
         config,
-        tls=_prevent_tls_downgrade(config, tls, is_override=is_override),
+        tls=prevent_tls_downgrade(config, tls, is_override=is_override),
         proxy=proxy_settings,
         ignored=(*config.ignored, *proxy_warnings, *filter(None, [key_warning])),
         access_key=key,
         key_warning=key_warning,
     )
     if servers is None:
-        for message in _describe_skipped(config):
+        for message in describe_skipped(config):
             warn_about_skipped_file(config.skipped[0][0], message)
     return config
-
-
-def _record_other_files(config: Config, files: SettingsFiles) -> Config:
-    """Add the warnings and metadata of the files that supply settings, but not the servers."""
-    for document in files.empty:
-        reject_appended_key(document)
-        ignored = [warning.at(document.path) for warning in find_ignored_settings(document)]
-        config = replace(config, ignored=(*config.ignored, *ignored))
-    other = files.site or next(iter(files.empty), None)
-    if other is None or not other.path:
-        return config
-    return replace(config, site_file=(other.path, other.mtime_ns, len(other.raw)))
-
-
-def _merge_tls_settings(environ: Mapping[str, str], files: SettingsFiles) -> TlsSettings:
-    """Return the TLS settings, preferring the site's INI file unless the user's overrides it.
-
-    A file with an empty SERVERNAME can turn TLS on, but never off.
-    """
-    tls = read_tls_settings(environ, files.choose_site_or_main(TLS.key, CA_FILE.key))
-    overrides = list_user_overrides(files.main)
-    if TLS.key in overrides:
-        user_tls = read_tls_settings(environ, files.main)
-        tls = replace(tls, wanted=user_tls.wanted, source=user_tls.source)
-    for document in files.empty:
-        other_tls = read_tls_settings(environ, document)
-        if other_tls.wanted and not tls.wanted:
-            tls = other_tls
-    if files.empty or CA_FILE.key in overrides:
-        ca_tls = read_tls_settings(environ, files.choose(CA_FILE))
-        if ca_tls.wanted and ca_tls.ca_file:
-            tls = replace(tls, ca_file=ca_tls.ca_file, ca_source=ca_tls.ca_source)
-    return tls
-
-
-def _prevent_tls_downgrade(config: Config, tls: TlsSettings, *, is_override: bool) -> TlsSettings:
-    """Return the TLS settings to use, ensuring that skipping a damaged file never disables TLS.
-
-    This matters if a file enabled TLS earlier in this process and is now skipped. If the user
-    entered the server (``is_override``), the earlier settings are reused. Otherwise, IniError is
-    raised.
-    """
-    is_set_by_environment = tls.source == f"{_VARIABLE_PREFIX}{TLS.variable}"
-    for path, reason in config.skipped:
-        previous_tls = user_file_tls.get(path)
-        if previous_tls is None or tls.wanted or is_set_by_environment:
-            continue
-        if is_override:
-            return previous_tls
-        raise IniError(
-            f"{reason}. Not falling back to {config.path}, because that would turn TLS off.",
-            path=path,
-            advice=f"Restore {path}, or save the license server again.",
-        )
-    # Remember the settings of the user's file, in case it is damaged later.
-    if config.path and config.source.startswith(USER_DIRECTORY):
-        if tls.wanted:
-            user_file_tls[config.path] = tls
-        else:
-            user_file_tls.pop(config.path, None)
-    return tls
-
-
-def _describe_skipped(config: Config) -> Iterator[str]:
-    """Yield one warning about the files that the search has skipped, if there are any."""
-    if config.skipped:
-        reasons = ". ".join(dict.fromkeys(reason for _, reason in config.skipped))
-        tls_note = "" if config.tls.wanted else " With these settings, TLS is off."
-        yield f"{reasons}. Using {config.path or config.source} instead.{tls_note}"
-
-
-def inherits_site_settings(document: IniDocument | None) -> bool:
-    """Return whether the user's INI file takes its other settings from the site's file."""
-    if document is None or (servername_entry := document.find()) is None:
-        return False
-    entry = document.find(SITE_SETTINGS_KEY, section=servername_entry.section)
-    return entry is not None and entry.value.lower() in TRUE_VALUES
-
-
-def list_user_overrides(document: IniDocument | None) -> list[str]:
-    """Return the keys for which the user's INI file overrides the inherited site settings."""
-    if document is None or (servername_entry := document.find()) is None:
-        return []
-    entry = document.find(OVERRIDDEN_SETTINGS_KEY, section=servername_entry.section)
-    return [] if entry is None else entry.value.upper().replace(",", " ").split()
 
 
 def list_site_documents(
@@ -482,11 +222,11 @@ def find_overridden(
 
     This explains why editing a file has no effect. Returns None if there is no conflicting value.
     """
-    if not config.source.startswith(_VARIABLE_PREFIX):
+    if not config.source.startswith(VARIABLE_PREFIX):
         return find_site_config(config)
     environment = environment or get_environment()
     # Repeat the search without the environment variable that supplied the value.
-    variable = config.source.removeprefix(_VARIABLE_PREFIX).partition(",")[0]
+    variable = config.source.removeprefix(VARIABLE_PREFIX).partition(",")[0]
     environ = {name: value for name, value in environment.environ.items() if name != variable}
     try:
         overridden = find_servername(
@@ -526,11 +266,11 @@ def _find_servername_source(
     value = _read_variable(SERVERS.variable, environment, trail)
     if value:
         servername = parse_servername(value, source=SERVERS.variable)
-        source = f"{_VARIABLE_PREFIX}{SERVERS.variable}"
+        source = f"{VARIABLE_PREFIX}{SERVERS.variable}"
         return _make_config(servername, source, value, trail), []
     path = _read_variable(INI_FILE.variable, environment, trail)
     if path:
-        return _load_named_file(path, f"{_VARIABLE_PREFIX}{INI_FILE.variable}", trail)
+        return _load_named_file(path, f"{VARIABLE_PREFIX}{INI_FILE.variable}", trail)
     return _search_directories(app, tuple(ini_names), environment, trail)
 
 
@@ -578,41 +318,6 @@ def _list_bypassed_settings(
     )
 
 
-def read_tls_settings(environ: Mapping[str, str], document: IniDocument | None) -> TlsSettings:
-    """Read and validate the TLS settings. Environment variables override the INI file."""
-    tls_value, source = read_setting(TLS, environ, document)
-    ca_file, ca_source = read_setting(CA_FILE, environ, document)
-    if tls_value and tls_value.lower() not in TRUE_VALUES | FALSE_VALUES:
-        problem = f"TLS must be yes or no, got {escape_unprintable(tls_value)}"
-        if document and source == document.path and (entry := document.find(TLS.key)):
-            raise ConfigError(
-                f"{source}, line {entry.line}: {problem}.", path=source, line=entry.line
-            )
-        raise ConfigError(f"{problem} ({source}).")
-    if ca_file and document is not None and document.path and ca_source == document.path:
-        # Relative to the INI file, so that both can be copied together.
-        ca_file = os.path.join(os.path.dirname(document.path), ca_file)
-    register_safe_path(ca_file)
-    return TlsSettings(
-        # A CA file implies TLS.
-        wanted=tls_value.lower() in TRUE_VALUES if tls_value else bool(ca_file),
-        ca_file=ca_file or None,
-        source=source,
-        ca_source=ca_source,
-    )
-
-
-def read_setting(
-    setting: Setting, environ: Mapping[str, str], document: IniDocument | None
-) -> tuple[str, str]:
-    """Return a setting and its source, from the environment or the INI file; empty if unset."""
-    if value := (environ.get(setting.variable) or "").strip():
-        return value, f"{_VARIABLE_PREFIX}{setting.variable}"
-    if document is not None and (value := get_value(document, setting)):
-        return value, document.path or "the INI file"
-    return "", ""
-
-
 def _config_from_argument(servers: object) -> Config:
     """Build the configuration from an explicit ``servers`` argument."""
     place = f"argument {SERVERS.argument}="
@@ -645,7 +350,7 @@ def _read_variable(name: str, environment: Environment, trail: list[SearchStep])
     if value and value.strip():
         return value
     result = "not set" if value is None else "empty"
-    trail.append(SearchStep(place=f"{_VARIABLE_PREFIX}{name}", found=result))
+    trail.append(SearchStep(place=f"{VARIABLE_PREFIX}{name}", found=result))
     return ""
 
 
