@@ -38,6 +38,7 @@ or invalidated:
 - A changed route's cluster ID is cached for 4 s. A failed probe is cached until the next attempt
   (`LicenseServerRoute.last_probe`).
 - The master and its port are cached until it fails or a response has a later term.
+- The addresses of a single name are cached until all fail, or DNS no longer lists them.
 - The cluster ID and term are replaced when two nodes report another cluster ID, or when the only
   responding node does (`TopologyTracker.is_superseded`). A confirmed rollback lowers the term.
 - The round-trip time and batch size adapt to the latest responses (`Topology`).

@@ -26,6 +26,10 @@ class NodeRetrySchedule:
         # The earliest time at which the next untried node may be tried.
         self._next_node_at = -inf
 
+    def add_node(self, node: int) -> None:
+        """Add a node that was discovered during the search."""
+        self._order += (node,)
+
     def has_head_start(self, now: float) -> bool:
         """Return whether the likely master is still the only node that may be tried."""
         return now < self._head_start_until

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from math import inf
 
+from palclient.core.address_search import AddressSearch
 from palclient.core.attempt_log import RequestAttempt
 from palclient.core.flow import Flow, FlowEvent, FlowStep, HttpResponse
 from palclient.core.json_fields import InvalidReplyError
@@ -18,7 +19,7 @@ from palclient.core.protocol import (
     encode,
 )
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
-from palclient.core.server_selection import search_master
+from palclient.core.server_selection import MasterSearch
 from palclient.core.topology import is_current, make_observation
 from palclient.values import replace
 
@@ -78,6 +79,41 @@ def send_with_timeout(
     return send_to_master(request, context, now=now, deadline=now + timeout_s, once=timeout_s <= 0)
 
 
+def search_master(
+    request: Request,
+    context: RequestRoutingContext,
+    *,
+    now: float,
+    deadline: float,
+    once: bool = False,
+    resume_from: tuple[RequestAttempt, FlowEvent] | None = None,
+) -> Flow[MasterResponse | MasterUnavailableResult]:
+    """Send ``request`` to the nodes until the master responds or the deadline passes.
+
+    With ``once``, no node is retried. If the caller has already tried the known master without
+    success, ``resume_from`` holds that attempt and the event (response, failure or timer) that
+    followed it.
+    """
+    has_one_entry = len(context.tracker.topology.nodes) == 1
+    search_class = AddressSearch if has_one_entry else MasterSearch
+    search = search_class(request, context, now=now, deadline=deadline, once=once)
+    result: MasterResponse | MasterUnavailableResult | None = None
+    if resume_from is not None:
+        attempt, event = resume_from
+        search.adopt_attempt(attempt)
+        now = event.now
+        result = search.handle_event(event)
+    while result is None:
+        event = yield search.next_step(now)
+        now = event.now
+        result = search.handle_event(event)
+    unfinished_ids = search.list_unfinished_ids()
+    if unfinished_ids:
+        # Cancel the leftover requests now, because the caller may keep running indefinitely.
+        yield FlowStep(cancel=unfinished_ids, wake_at=now)
+    return result
+
+
 def _build_first_attempt(
     request: Request, context: RequestRoutingContext, now: float, deadline: float
 ) -> RequestAttempt | None:
@@ -98,8 +134,11 @@ def _build_first_attempt(
     # If the master's port is unknown, there is one request for each default port.
     if len(pending_requests) > 1:
         return None
+    pending = pending_requests[0]
+    if ip_addresses := context.tracker.ip_addresses:
+        pending = replace(pending, ip_address=ip_addresses[0])
     return RequestAttempt(
-        pending=pending_requests[0],
+        pending=pending,
         request=request,
         started_at=now,
         long_poll=None,

@@ -52,6 +52,11 @@ class FailureKind(Enum):
     GATEWAY = "gateway error"
 
 
+# Failures in which something other than a license server responded.
+FOREIGN_RESPONSE_KINDS = frozenset(
+    {FailureKind.NOT_HTTP, FailureKind.NOT_OURS, FailureKind.GATEWAY}
+)
+
 # The transport puts these phrases in a failure's detail, and error advice is matched against them.
 PROXY_LOGIN_DETAIL = "user name and password"
 LOCAL_NETWORK_DETAIL = "Local Network"
@@ -86,6 +91,8 @@ class PendingRequest(Value):
         response_deadline: Likewise, if the full response has not arrived by this time.
         is_long_poll: Whether the node may delay its response. A long poll uses a new connection,
             because a dead pooled connection would be indistinguishable from a delayed response.
+        ip_address: Which of the host's addresses to use. Any is used if this is empty, or if the
+            host no longer has it.
     """
 
     id: int
@@ -95,6 +102,7 @@ class PendingRequest(Value):
     connect_deadline: float
     response_deadline: float
     is_long_poll: bool = False
+    ip_address: str = ""
 
 
 class FlowStep(Value):
@@ -116,6 +124,9 @@ class HttpResponse(Value):
     ``signature`` is the ``Palclient-Signature`` header, or empty. If the response came from the
     wrong server, the flow calls ``discard_connection`` to make the transport close the connection
     and resolve the host name again.
+
+    ``ip_addresses`` lists the host's addresses, starting with the one that was used. It is empty if
+    they are unknown, as with a proxy or the application's own transport.
     """
 
     request_id: int
@@ -125,6 +136,7 @@ class HttpResponse(Value):
     content_type: str
     body: bytes
     signature: str = ""
+    ip_addresses: tuple[str, ...] = ()
     discard_connection: Callable[[], None] = field(default=lambda: None, compare=False, repr=False)
 
 
@@ -138,6 +150,7 @@ class RequestFailure(Value):
         connected: A connection was established, even if the TLS handshake then failed.
         is_feature_missing: The server's signed license covers none of the requested features.
         retry_after_s: The delay requested by a proxy or load balancer.
+        ip_addresses: As in `HttpResponse`; also empty if no connection was established.
     """
 
     request_id: int
@@ -149,6 +162,7 @@ class RequestFailure(Value):
     connected: bool = False
     is_feature_missing: bool = False
     retry_after_s: float = 0.0
+    ip_addresses: tuple[str, ...] = ()
 
 
 class TimerFired(Value):

@@ -7,11 +7,12 @@ yield what to send and how long to wait.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from math import inf
 from typing import Any, ClassVar
 
 from palclient.core import error_messages
+from palclient.core.address_search import is_ipv6, select_triad_addresses
 from palclient.core.dispatch import send_to_master, send_with_timeout
 from palclient.core.flow import (
     NO_FEATURES,
@@ -34,7 +35,7 @@ from palclient.core.json_fields import (
     read_seconds,
     read_text,
 )
-from palclient.core.lease_timing import ROUND_TRIPS_PER_ATTEMPT
+from palclient.core.lease_timing import CONNECT_TIMEOUT_S, ROUND_TRIPS_PER_ATTEMPT
 from palclient.core.protocol import (
     UNAUTHORIZED,
     ErrorReply,
@@ -48,9 +49,10 @@ from palclient.core.routing import MasterUnavailableResult, RequestRoutingContex
 from palclient.core.server_selection import DEADLINE_GRACE_S, NO_RESPONSE_POLL_INTERVAL_S
 from palclient.core.servername_check import ServerNameFinding, check_topology, find_main_triad
 from palclient.core.status_request import StatusReply, StatusRequest
-from palclient.core.topology import NodeFailed, Topology, make_observation
+from palclient.core.topology import NodeFailed, Topology, TopologyTracker, make_observation
 from palclient.errors import TriadUnavailable
 from palclient.models import (
+    Endpoint,
     FeatureUsage,
     Holder,
     NodeStatus,
@@ -72,6 +74,7 @@ def fetch_status(
     topology = context.tracker.topology
     in_flight = _build_status_requests(topology, now=now, timeout_s=timeout_s)
     statuses: dict[int, NodeStatus] = {}
+    results: dict[int, tuple[PendingRequest, HttpResponse | RequestFailure]] = {}
     to_start = tuple(in_flight.values())
     to_cancel: tuple[int, ...] = ()
     retry_at = now + timeout_s / 2
@@ -101,19 +104,62 @@ def fetch_status(
         status = _read_node_status(context, completed, event)
         if status.reachable or completed.node not in statuses:
             statuses[completed.node] = status
+            results[completed.node] = (completed, event)
         if status.reachable:
-            to_cancel = tuple(
-                pending.id
-                for pending in in_flight.values()
-                if pending.endpoint == completed.endpoint
-            )
-            for request_id in to_cancel:
-                del in_flight[request_id]
+            to_cancel = _pop_requests_to(completed.endpoint, in_flight)
+    if len(topology.nodes) == 1 and not statuses[0].is_serving:
+        statuses[0] = yield from _query_other_addresses(
+            context, statuses[0], *results[0], to_cancel
+        )
     nodes = tuple(statuses[index] for index in range(len(topology.nodes)))
     for index, status in enumerate(nodes):
         if not status.reachable:
             context.tracker.update(NodeFailed(node=index, term=None))
     return TriadStatus(nodes=nodes, master=_find_master(nodes))
+
+
+def _pop_requests_to(endpoint: Endpoint, in_flight: dict[int, PendingRequest]) -> tuple[int, ...]:
+    """Remove the requests to ``endpoint`` from ``in_flight``, and return their IDs."""
+    ids = tuple(pending.id for pending in in_flight.values() if pending.endpoint == endpoint)
+    for request_id in ids:
+        del in_flight[request_id]
+    return ids
+
+
+def _query_other_addresses(
+    context: RequestRoutingContext,
+    status: NodeStatus,
+    pending: PendingRequest,
+    result: HttpResponse | RequestFailure,
+    to_cancel: tuple[int, ...],
+) -> Flow[NodeStatus]:
+    """Return the master's status if it has another address of the same host, else ``status``."""
+    if result.now >= pending.response_deadline:
+        return status
+    deadline = min(pending.response_deadline, result.now + CONNECT_TIMEOUT_S)
+    other_addresses = select_triad_addresses(result.ip_addresses)[1:]
+    in_flight = {
+        request_id: replace(pending, id=request_id, ip_address=address, connect_deadline=deadline)
+        for request_id, address in enumerate(other_addresses)
+    }
+    # A stray address must not make the client switch to another cluster.
+    context = replace(context, tracker=TopologyTracker(context.tracker.topology, nullcontext()))
+    step = FlowStep(start=tuple(in_flight.values()), cancel=to_cancel, route=context.route)
+    while in_flight:
+        event = yield step
+        step = FlowStep()
+        if isinstance(event, TimerFired):
+            continue
+        completed = in_flight.pop(event.request_id)
+        other = _read_node_status(context, completed, event)
+        is_same_cluster = not status.term or other.cluster == status.cluster
+        if other.is_serving and is_same_cluster:
+            yield FlowStep(cancel=tuple(in_flight), wake_at=event.now)
+            return other
+        may_reuse = is_same_cluster and not is_ipv6(completed.ip_address)
+        if isinstance(event, HttpResponse) and not may_reuse:
+            event.discard_connection()
+    return status
 
 
 def _build_status_requests(

@@ -28,7 +28,6 @@ from palclient.core.attempt_log import FailedAttemptLog, RequestAttempt
 from palclient.core.attempt_schedule import NodeRetrySchedule
 from palclient.core.flow import (
     FailureKind,
-    Flow,
     FlowEvent,
     FlowStep,
     HttpResponse,
@@ -61,6 +60,7 @@ from palclient.core.topology import (
     make_observation,
 )
 from palclient.models import Probe
+from palclient.values import replace
 
 # Extra time for the runner to report the requests that timed out at the deadline.
 DEADLINE_GRACE_S = 0.05
@@ -73,40 +73,7 @@ NO_RESPONSE_THRESHOLD_S = 1.0
 NO_RESPONSE_POLL_INTERVAL_S = 0.1
 
 
-def search_master(
-    request: Request,
-    context: RequestRoutingContext,
-    *,
-    now: float,
-    deadline: float,
-    once: bool = False,
-    resume_from: tuple[RequestAttempt, FlowEvent] | None = None,
-) -> Flow[MasterResponse | MasterUnavailableResult]:
-    """Send ``request`` to the nodes until the master responds or the deadline passes.
-
-    With ``once``, no node is retried. If the caller has already tried the known master without
-    success, ``resume_from`` holds that attempt and the event (response, failure or timer) that
-    followed it.
-    """
-    search = MasterSearch(request, context, now=now, deadline=deadline, once=once)
-    result: MasterResponse | MasterUnavailableResult | None = None
-    if resume_from is not None:
-        attempt, event = resume_from
-        search.adopt_attempt(attempt)
-        now = event.now
-        result = search.handle_event(event)
-    while result is None:
-        event = yield search.next_step(now)
-        now = event.now
-        result = search.handle_event(event)
-    unfinished_ids = search.list_unfinished_ids()
-    if unfinished_ids:
-        # Cancel the leftover requests now, because the caller may keep running indefinitely.
-        yield FlowStep(cancel=unfinished_ids, wake_at=now)
-    return result
-
-
-class _NodeSearchState:
+class NodeSearchState:
     """The state of one node during a search for the master."""
 
     __slots__ = (
@@ -144,8 +111,8 @@ class _NodeSearchState:
 class MasterSearch:
     """The state machine that decides which node to try next and interprets the responses.
 
-    `search_master` drives it in a loop, getting the requests to send from `next_step` and passing
-    each resulting event to `handle_event`.
+    `dispatch.search_master` drives it in a loop, getting the requests to send from `next_step` and
+    passing each resulting event to `handle_event`.
     """
 
     def __init__(
@@ -165,7 +132,7 @@ class MasterSearch:
         self.deadline = deadline
         self.is_single_pass = once  # Try each node only once.
         self.generation = topology.generation
-        self.nodes = [_NodeSearchState() for _ in topology.nodes]
+        self.nodes = [NodeSearchState() for _ in topology.nodes]
         # Try the preferred node alone at first, except during a failover, when any may be master.
         is_failing_over = topology.master is None and topology.failed_term
         self.schedule = NodeRetrySchedule(
@@ -184,6 +151,23 @@ class MasterSearch:
         # Status polls that check whether a stale master was restored from a backup, by node.
         self.rollback_polls: dict[int, RollbackDetector] = {}
         self.unsent_poll_requests: list[PendingRequest] = []
+
+    # --- identifying nodes; `AddressSearch` overrides these ---
+
+    def _get_entry(self, node: int, /) -> int:
+        """Return the index of the node's entry in SERVERNAME."""
+        return node
+
+    def _address_request(self, pending: PendingRequest, _node: int, /) -> PendingRequest:
+        """Direct a request for a SERVERNAME entry to one of that entry's nodes."""
+        return pending
+
+    def _is_known_master(self, node: int, topology: Topology) -> bool:
+        return topology.master == node
+
+    def _find_named_master(self, problem: ErrorReply, _now: float, /) -> int | None:
+        """Return the node that a standby names as master, or None if it is unknown."""
+        return self.context.tracker.topology.index_of_role(problem.master)
 
     # --- sending requests ---
 
@@ -239,7 +223,7 @@ class MasterSearch:
             if self._is_slow(attempt, now):
                 self._mark_master_failed(attempt.master_term)
 
-    def _start_attempt(self, node: int, now: float) -> tuple[PendingRequest, ...]:
+    def _start_attempt(self, node: int, now: float) -> list[PendingRequest]:
         """Build and track the HTTP requests for one attempt on ``node``, one per possible port."""
         topology = self.context.tracker.topology
         master_term = self._consume_master_term(node)
@@ -254,14 +238,15 @@ class MasterSearch:
         else:
             timeout_s = long_poll.wait_s + 1
         request = topology.batch.next_batch(self.request)
-        pending_requests = topology.build_requests(
-            node,
+        entry_requests = topology.build_requests(
+            self._get_entry(node),
             encode(request, long_poll),
             now=now,
             response_deadline=min(now + timeout_s, self.deadline),
             first_id=self.last_request_id + 1,
             is_long_poll=long_poll is not None,
         )
+        pending_requests = [self._address_request(pending, node) for pending in entry_requests]
         self.last_request_id += len(pending_requests)
         for pending in pending_requests:
             self.in_flight[pending.id] = RequestAttempt(
@@ -289,7 +274,7 @@ class MasterSearch:
         is cleared here, so it applies to one request only.
         """
         topology = self.context.tracker.topology
-        if topology.master == node:
+        if self._is_known_master(node, topology):
             return topology.term
         hinted_term = self.nodes[node].hinted_term
         self.nodes[node].hinted_term = -1  # No hint.
@@ -409,8 +394,9 @@ class MasterSearch:
         # If the response was only rejected because the server has no license for this feature, do
         # not report the server as down: it can still serve other features.
         if not state.is_feature_missing:
+            entry = self._get_entry(index)
             self.context.tracker.update(
-                NodeFailed(node=index, term=attempt.master_term, batch_size=lost_batch_size)
+                NodeFailed(node=entry, term=attempt.master_term, batch_size=lost_batch_size)
             )
         # This has no effect unless the node was presumed to be the master.
         self._mark_master_failed(attempt.master_term)
@@ -426,12 +412,13 @@ class MasterSearch:
     ) -> MasterResponse | None:
         """Update the topology from a node's reply, and return the reply if it ends the search."""
         index = attempt.pending.node
+        entry = self._get_entry(index)
         now = response.now
         ids = attempt.request.ids
         # The duration of a long poll says nothing about network latency.
         took_s = None if attempt.long_poll else now - response.sent_at
         observation = make_observation(attempt.pending, reply, took_s=took_s, batch_size=len(ids))
-        topology = self.context.tracker.update(observation)
+        topology = self.context.tracker.update(replace(observation, node=entry))
         state = self.nodes[index]
         state.failures = 0
         state.has_responded = True
@@ -439,23 +426,14 @@ class MasterSearch:
         if topology.generation != self.generation:
             self._restart(topology, now)
         if reply.sender.cluster != topology.cluster:
-            # The request may still have been executed, because servers report provisional cluster
-            # IDs until their first election.
-            self.may_have_been_executed |= not isinstance(reply, ErrorReply) or reply.may_have_acted
-            if isinstance(reply, ErrorReply) and not reply.sender.term and not topology.term:
-                # Both IDs are provisional, so the server's own error is the real cause.
-                self._discard_reply(attempt, now, reply.name, reply.description)
-            else:
-                detail = f"{reply.sender.node} belongs to another triad"
-                self._discard_reply(attempt, now, "another cluster", detail)
-            response.discard_connection()
+            self._discard_foreign_reply(attempt, response, reply)
             return None
         self._cancel_other_ports(index)
         is_invalid_request = isinstance(reply, ErrorReply) and reply.name in INVALID_REQUEST
         if is_invalid_request or (reply.is_master and is_current(topology, reply)):
             return MasterResponse(
                 reply=reply,
-                node=index,
+                node=entry,
                 sent_at=response.sent_at,
                 now=now,
                 ids=ids,
@@ -463,6 +441,23 @@ class MasterSearch:
             )
         self._handle_standby_or_stale_reply(attempt, reply, topology, now)
         return None
+
+    def _discard_foreign_reply(
+        self, attempt: RequestAttempt, response: HttpResponse, reply: Reply
+    ) -> None:
+        """Discard a reply from another cluster, and its connection."""
+        topology = self.context.tracker.topology
+        now = response.now
+        # The request may still have been executed, because servers report provisional cluster
+        # IDs until their first election.
+        self.may_have_been_executed |= not isinstance(reply, ErrorReply) or reply.may_have_acted
+        if isinstance(reply, ErrorReply) and not reply.sender.term and not topology.term:
+            # Both IDs are provisional, so the server's own error is the real cause.
+            self._discard_reply(attempt, now, reply.name, reply.description)
+        else:
+            detail = f"{reply.sender.node} belongs to another triad"
+            self._discard_reply(attempt, now, "another cluster", detail)
+        response.discard_connection()
 
     def _may_act_after_cancel(self) -> bool:
         """Return whether a request in flight could still be executed if it were cancelled now."""
@@ -484,7 +479,8 @@ class MasterSearch:
         if state.is_stale_master:
             # Restoring the whole cluster from a backup also lowers the term. Ask the other nodes
             # whether they follow this master, in which case it is legitimate.
-            stale_master = self.context.tracker.record_rejected_master(index, reply.sender)
+            entry = self._get_entry(index)
+            stale_master = self.context.tracker.record_rejected_master(entry, reply.sender)
             self._start_backup_restore_check(stale_master, now)
         if isinstance(reply, ErrorReply):
             self._log_attempt(attempt, now, reply.name, reply.description, responded=True)
@@ -531,8 +527,10 @@ class MasterSearch:
         if was_cluster_reset:
             self._restart(topology, event.now)
             # Use a new schedule, so that the request is resent even if retries are disabled.
+            discovered_nodes = range(len(topology.nodes), len(self.nodes))
+            order = (*topology.attempt_order, *discovered_nodes)
             self.schedule = NodeRetrySchedule(
-                topology.attempt_order, head_start_until=event.now, once=self.is_single_pass
+                order, head_start_until=event.now, once=self.is_single_pass
             )
 
     def _list_status_request_ids(self) -> list[int]:
@@ -563,7 +561,7 @@ class MasterSearch:
         self.ids_to_cancel += [*self.in_flight, *self._list_status_request_ids()]
         self.in_flight.clear()
         self.rollback_polls.clear()
-        self.nodes = [_NodeSearchState(has_responded=state.has_responded) for state in self.nodes]
+        self.nodes = [NodeSearchState(has_responded=state.has_responded) for state in self.nodes]
         self.schedule.allow_all_nodes(now)
 
     def _handle_error_reply(self, attempt: RequestAttempt, problem: ErrorReply, now: float) -> None:
@@ -643,7 +641,7 @@ class MasterSearch:
         tried, or may not be retried.
         """
         term = problem.sender.term
-        master = self.context.tracker.topology.index_of_role(problem.master)
+        master = self._find_named_master(problem, now)
         if master is None:
             return False
         state = self.nodes[master]

@@ -276,8 +276,8 @@ def _check_entry(
     elif len(entries) == 1 and len(names) > 1 and not _is_listed(entry, names):
         mismatch = MismatchKind.ONE_ADDRESS
         message = (
-            f"{entry} points to a triad; unless it is a load balancer, SERVERNAME must list"
-            f" {','.join(names)}"
+            f"{entry} points to a triad; unless it is a load balancer or has all three addresses,"
+            f" SERVERNAME must list {','.join(names)}"
         )
     elif len(entries) == 1 and len(names) > 1:
         mismatch = MismatchKind.PART_OF_TRIAD

@@ -387,6 +387,7 @@ class TopologyTracker:
         "_on_nodes_changed",
         "_on_response",
         "_rollback_candidates",
+        "ip_addresses",
         "last_responses",
         "topology",
     )
@@ -416,6 +417,9 @@ class TopologyTracker:
         # The (cluster ID, is master) of each node's last response. The cluster ID is None if the
         # last request to that node failed.
         self.last_responses: dict[int, tuple[str | None, bool]] = {}
+        # The addresses of SERVERNAME's only entry, once a search has needed several of them. The
+        # last master's comes first. See `address_search`.
+        self.ip_addresses: tuple[str, ...] = ()
         # The nodes that act as master with an outdated term. Each is kept until the client knows
         # whether it was deposed or the whole cluster was restored from a backup.
         self._rollback_candidates: dict[int, RollbackCandidate] = {}
@@ -423,6 +427,7 @@ class TopologyTracker:
     def isolated_copy(self) -> TopologyTracker:
         """Return a copy without listeners, whose updates leave this topology unchanged."""
         copy = TopologyTracker(self.topology, self._lock, on_response=self._on_response)
+        copy.ip_addresses = self.ip_addresses
         copy.last_responses = self.last_responses
         copy._rollback_candidates = self._rollback_candidates
         return copy

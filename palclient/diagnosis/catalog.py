@@ -195,7 +195,7 @@ ORDER = CheckDefinition(
         ),
         MismatchKind.ONE_ADDRESS.value: _warning(
             "If this is a load balancer, it should route all requests to the master. Otherwise,"
-            " list all three servers so that clients can fail over."
+            " list all three servers, or give the name all three addresses."
         ),
         MismatchKind.WRONG_PLACE.value: _warning(
             "List the servers in the same order as the SERVER lines in the license file."

@@ -6,7 +6,13 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
-from palclient.core.flow import FailureKind, HttpResponse, PendingRequest, RequestFailure
+from palclient.core.flow import (
+    FOREIGN_RESPONSE_KINDS,
+    FailureKind,
+    HttpResponse,
+    PendingRequest,
+    RequestFailure,
+)
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Waker, new_native_lock
 from palclient.transport.failures import TransportError
@@ -22,10 +28,6 @@ class RawResponse(NamedTuple):
 
 
 ExchangeResult = RawResponse | BaseException
-# Failures in which something other than a license server responded.
-_INVALID_RESPONSE_KINDS = frozenset(
-    {FailureKind.NOT_HTTP, FailureKind.NOT_OURS, FailureKind.GATEWAY}
-)
 
 
 class RequestStage(Protocol):
@@ -68,6 +70,8 @@ class BackgroundHttpRequest:
         self.is_repeated = False
         self.proxy = ""
         self.discard_connection: Callable[[], None] = _keep_connection
+        # Provides ``HttpResponse.ip_addresses`` once the request has a direct connection.
+        self.list_ip_addresses: Callable[[], tuple[str, ...]] = tuple
         self._wakeup = wakeup
         self._start: Callable[[BackgroundHttpRequest], None] | None = start
         self._lock = new_native_lock()
@@ -97,6 +101,7 @@ class BackgroundHttpRequest:
                 content_type=result.content_type,
                 body=result.body,
                 signature=result.signature,
+                ip_addresses=self.list_ip_addresses(),
                 discard_connection=self.discard_connection,
             )
         if isinstance(result, TransportError):
@@ -142,7 +147,7 @@ class BackgroundHttpRequest:
         """
         kind = error.kind
         detail = error.detail
-        if kind in _INVALID_RESPONSE_KINDS:
+        if kind in FOREIGN_RESPONSE_KINDS:
             self.discard_connection()
         if self.proxy and not self.connected:
             kind = FailureKind.NO_PROXY  # The connection through the proxy was never established.
@@ -158,6 +163,7 @@ class BackgroundHttpRequest:
             reused_connection=self.reused_connection,
             connected=self.connected,
             retry_after_s=error.retry_after_s,
+            ip_addresses=self.list_ip_addresses(),
         )
 
 

@@ -16,7 +16,7 @@ from palclient.platforms.clock import MAX_FINITE_TIMEOUT_S, monotonic
 from palclient.platforms.locks import find_gevent, get_unpatched
 from palclient.transport.failures import TransportError, convert_os_error, find_os_error
 from palclient.transport.library import httpcore
-from palclient.transport.resolver import Address
+from palclient.transport.resolver import Address, get_ip_address
 from palclient.transport.sockets import SOCKET_OPTIONS, NodeKey, close_socket, socket_creation
 from palclient.transport.tls import TlsHandshake
 from palclient.transport.tls_errors import describe_tls_error
@@ -52,6 +52,7 @@ class PooledConnection(httpcore.NetworkStream):
         """
         self.key = key
         self.address = address
+        self.ip_address = get_ip_address(address)
         self.proxy = proxy
         self.opened_at = monotonic()
         # When an error status on this connection last triggered a DNS lookup.

@@ -8,16 +8,23 @@ are.
 from __future__ import annotations
 
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from palclient.core.address_search import is_ipv6
 from palclient.core.flow import SHORT_TIMEOUT_DETAIL, UNRESOLVED_DETAIL, FailureKind
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_native_lock, start_worker
 from palclient.transport.failures import TransportError, convert_connect_error, find_os_error
 from palclient.transport.library import httpcore
-from palclient.transport.resolver import Address, CachingResolver, PendingAddressLookup
+from palclient.transport.resolver import (
+    Address,
+    CachingResolver,
+    PendingAddressLookup,
+    get_ip_address,
+)
 from palclient.transport.sockets import NodeKey
 from palclient.transport.wakeup import new_waker
 
@@ -30,8 +37,14 @@ MAX_CONNECT_ATTEMPTS = 4
 class HappyEyeballsDialer:
     """Races connections to a host's addresses until one succeeds or the deadline passes."""
 
-    def __init__(self, key: NodeKey, resolver: CachingResolver, *, deadline: float) -> None:
-        """Prepare to race connections to a host's addresses, and use the first that succeeds."""
+    def __init__(
+        self, key: NodeKey, resolver: CachingResolver, *, deadline: float, ip_address: str = ""
+    ) -> None:
+        """Prepare to race connections to a host's addresses, and use the first that succeeds.
+
+        If the host has ``ip_address``, only that is tried, and it does not become preferred.
+        """
+        self._ip_address = ip_address
         self._host, self._port = key
         self._resolver = resolver
         self._deadline = deadline
@@ -99,7 +112,7 @@ class HappyEyeballsDialer:
         timed_out = [
             address for address, error in errors.items() if error.kind is FailureKind.TIMED_OUT
         ]
-        if timed_out:
+        if timed_out and not self._ip_address:
             # Next time, start with the last address that timed out, since it had the least time to
             # connect. Prefer IPv4, so that an outage does not change the address family.
             timed_out_ipv4 = [address for address in timed_out if address[0] == socket.AF_INET]
@@ -113,11 +126,20 @@ class HappyEyeballsDialer:
         details = [f"{sockaddr[0]}: {error.detail}" for (_, sockaddr), error in errors.items()]
         return TransportError(kind, "; ".join(details))
 
+    def _list_addresses(self, now: float) -> Sequence[Address]:
+        """Return the known addresses that may be tried."""
+        addresses = self._resolution.addresses(now)
+        requested = [
+            address for address in addresses if get_ip_address(address) == self._ip_address
+        ]
+        may_be_found_later = is_ipv6(self._ip_address) and not self._resolution.is_complete
+        return requested if requested or may_be_found_later else addresses
+
     def _try_next(self, now: float) -> None:
         """Start the next connection attempt if it is due; otherwise wait, or give up."""
         resolution = self._resolution
         untried = [
-            address for address in resolution.addresses(now) if address not in self._attempt_times
+            address for address in self._list_addresses(now) if address not in self._attempt_times
         ]
         has_pending_attempt = len(self._errors) < len(self._attempt_times)
         if untried and (now >= self._next_attempt_at or not has_pending_attempt):
@@ -161,7 +183,8 @@ class HappyEyeballsDialer:
             with self._lock:
                 is_winner = self._winner is None and not self._is_finished
                 if is_winner:
-                    self._resolver.prefer(self._host, address)
+                    if not self._ip_address:
+                        self._resolver.prefer(self._host, address)
                     self._winner = (stream, address)
             if not is_winner:
                 stream.close()

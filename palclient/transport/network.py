@@ -114,7 +114,7 @@ class PooledHttpTransport(httpx.BaseTransport):
         exchange.proxy = "" if proxy is None else str(proxy)
         connection = self._acquire_idle_connection(exchange, proxy)
         if connection is not None:
-            exchange.discard_connection = partial(self._discard_connection, connection)
+            self._assign_connection(exchange, connection)
             try:
                 return self._send_on_connection(exchange, request, connection, proxy), connection
             except TransportError as error:
@@ -127,12 +127,33 @@ class PooledHttpTransport(httpx.BaseTransport):
         )
         return self._send_on_connection(exchange, request, connection, proxy), connection
 
+    def _assign_connection(
+        self, exchange: BackgroundHttpRequest, connection: PooledConnection
+    ) -> None:
+        """Let the request's caller discard the connection, and see the host's addresses."""
+        exchange.discard_connection = partial(self._discard_connection, connection)
+        if connection.proxy is None:
+            host, _ = exchange.key
+            exchange.list_ip_addresses = partial(
+                self._resolver.list_ip_addresses, host, connection.address
+            )
+
+    def _get_requested_address(self, exchange: BackgroundHttpRequest) -> str:
+        """Return the IP address that the request must go to, or "" if any will do."""
+        host, _ = exchange.key
+        ip_address = exchange.pending.ip_address
+        if not ip_address or exchange.proxy:
+            return ""
+        return ip_address if ip_address in self._resolver.list_ip_addresses(host) else ""
+
     def _acquire_idle_connection(
         self, exchange: BackgroundHttpRequest, proxy: HttpProxy | None
     ) -> PooledConnection | None:
         """Take an idle connection from the pool, or return None if none suits this request."""
         now = monotonic()
-        connection = self._pool.acquire_idle(exchange.key, now)
+        connection = self._pool.acquire_idle(
+            exchange.key, now, self._get_requested_address(exchange)
+        )
         if connection is None:
             return None
         # A router may have silently dropped a long-idle connection. Only background lease renewals
@@ -179,6 +200,8 @@ class PooledHttpTransport(httpx.BaseTransport):
             connection.dns_checked_at = now
             wait_s = min(DNS_CHECK_TIMEOUT_S, (exchange.pending.response_deadline - now) / 2)
             self._resolver.refresh(host, now + wait_s)
+        if connection.ip_address == self._get_requested_address(exchange):
+            return False
         return not self._resolver.resolves_to(host, connection.address)
 
     def _discard_connection(self, connection: PooledConnection) -> None:
@@ -201,13 +224,15 @@ class PooledHttpTransport(httpx.BaseTransport):
         """Open a connection to the server, or to the proxy if there is one, and register it."""
         exchange.connected = False
         exchange.reused_connection = False
+        exchange.list_ip_addresses = tuple
         peer = _get_peer(exchange.key, proxy)
         deadline = min(monotonic() + timeout_s, exchange.pending.response_deadline)
-        dialer = HappyEyeballsDialer(peer, self._resolver, deadline=deadline)
+        ip_address = exchange.pending.ip_address if proxy is None else ""
+        dialer = HappyEyeballsDialer(peer, self._resolver, deadline=deadline, ip_address=ip_address)
         exchange.set_stage(dialer)  # Lets the caller abort the connection attempt.
         stream, address = dialer.connect()
         connection = PooledConnection(stream, exchange.key, address, proxy)
-        exchange.discard_connection = partial(self._discard_connection, connection)
+        self._assign_connection(exchange, connection)
         self._pool.add(connection)
         exchange.sent_at = monotonic()
         peer_host, _ = peer

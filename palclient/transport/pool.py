@@ -54,14 +54,21 @@ class ConnectionPool:
         connection.generation = self._generation
         self._all.add(connection)
 
-    def acquire_idle(self, key: NodeKey, now: float) -> PooledConnection | None:
-        """Return the most recently used idle connection that is still usable, or None."""
+    def acquire_idle(
+        self, key: NodeKey, now: float, ip_address: str = ""
+    ) -> PooledConnection | None:
+        """Return the most recently used idle connection that is still usable, or None.
+
+        With ``ip_address``, only connections to that address are considered.
+        """
         while True:
             with self._lock:
-                stack = self._idle.get((key, get_socket_owner()))
-                if not stack:
+                stack = self._idle.get((key, get_socket_owner()), [])
+                matches = [idle for idle in stack if ip_address in ("", idle.ip_address)]
+                if not matches:
                     return None
-                connection = stack.pop()
+                connection = matches[-1]
+                stack.remove(connection)
             if now - connection.idle_since < MAX_IDLE_S and connection.is_idle_and_open():
                 connection.reused = True
                 return connection

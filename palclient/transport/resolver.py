@@ -53,6 +53,12 @@ def resolve_host(host: str, family: int, flags: int = 0) -> tuple[Address, ...]:
     return tuple((family, tuple(address)) for family, _, _, _, address in results[:MAX_ADDRESSES])
 
 
+def get_ip_address(address: Address) -> str:
+    """Return the numeric address as text."""
+    _family, socket_address = address
+    return str(socket_address[0])
+
+
 class DnsLookup:
     """The parallel IPv4 and IPv6 queries for one host, and their results so far."""
 
@@ -97,6 +103,13 @@ class CachingResolver:
         with suppress(OSError, ValueError):
             return resolve_host(host, socket.AF_UNSPEC, socket.AI_NUMERICHOST)
         return ()
+
+    def list_ip_addresses(self, host: str, first: Address | None = None) -> tuple[str, ...]:
+        """Return ``first`` and the host's other cached addresses as text, IPv4 before IPv6."""
+        _, cached = self._cache.get(host, (0.0, ()))
+        addresses = [] if first is None else [first]
+        addresses += sorted(cached, key=lambda address: address[0] != socket.AF_INET)
+        return tuple(dict.fromkeys(map(get_ip_address, addresses)))
 
     def start_lookup(self, host: str, wakeup: Waker) -> DnsLookup:
         """Start a DNS lookup, or join a running one. ``wakeup`` is notified of each result."""

@@ -152,7 +152,8 @@ class WorkerPool:
         is_long_poll = exchange.pending.is_long_poll
         socket_owner = get_socket_owner()  # The thread ID under gevent, otherwise 0.
         # Each server and kind of request gets its own executor, so they cannot block each other.
-        key = (exchange.key, is_long_poll, is_urgent.get(), socket_owner)
+        server = (exchange.key, exchange.pending.ip_address)
+        key = (server, is_long_poll, is_urgent.get(), socket_owner)
         executor = self._executors.get(key)
         if executor is None:
             max_threads = LONG_POLL_THREADS_PER_NODE if is_long_poll else THREADS_PER_NODE

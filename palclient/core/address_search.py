@@ -1,0 +1,195 @@
+"""Search for the master among the IP addresses of SERVERNAME's only entry.
+
+One DNS name may stand for a whole triad. At first, the transport chooses the address. If a standby
+responds there, or the connection fails after it was established, each address becomes a node of the
+search, and the rules of ``server_selection.py`` apply. Later requests go to the master first.
+
+A server often has both an IPv4 and an IPv6 address, and the options file may admit a client over
+only one of them. The search therefore stays within one address family where it can.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from palclient.core.attempt_log import RequestAttempt
+from palclient.core.flow import FOREIGN_RESPONSE_KINDS, HttpResponse, PendingRequest, RequestFailure
+from palclient.core.protocol import ErrorReply, LongPoll, Reply, Request
+from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
+from palclient.core.server_selection import MasterSearch, NodeSearchState
+from palclient.core.topology import Topology
+from palclient.models import ROLES, Role
+from palclient.values import replace
+
+# Enough for three servers with two network interfaces, in both address families.
+MAX_SEARCHED_ADDRESSES = 12
+
+
+def is_ipv6(ip_address: str) -> bool:
+    """Return whether a numeric address is an IPv6 address."""
+    return ":" in ip_address
+
+
+def select_triad_addresses(ip_addresses: tuple[str, ...]) -> list[str]:
+    """Return the addresses in the first one's family, or all if those are too few for a triad."""
+    same_family = _select_first_family(ip_addresses)
+    selected = same_family if len(same_family) >= len(ROLES) else list(ip_addresses)
+    return selected[:MAX_SEARCHED_ADDRESSES]
+
+
+def _select_first_family(ip_addresses: tuple[str, ...]) -> list[str]:
+    return [address for address in ip_addresses if is_ipv6(address) == is_ipv6(ip_addresses[0])]
+
+
+class AddressSearch(MasterSearch):
+    """A search whose nodes are the addresses of one host name."""
+
+    def __init__(
+        self,
+        request: Request,
+        context: RequestRoutingContext,
+        *,
+        now: float,
+        deadline: float,
+        once: bool,
+    ) -> None:
+        """Start with the addresses that the previous search found, if any."""
+        super().__init__(request, context, now=now, deadline=deadline, once=once)
+        first_address, *other_addresses = context.tracker.ip_addresses or ("",)
+        self._addresses = [first_address]  # By node. With "", the transport chooses.
+        self._roles: dict[int, Role | None] = {}  # Of the nodes that have responded.
+        # The nodes that belong to another cluster, or are the IPv6 address of another node.
+        self._ignored_nodes: set[int] = set()
+        self._add_nodes(other_addresses)
+
+    @property
+    def _has_several_nodes(self) -> bool:
+        return len(self.nodes) > 1
+
+    def _add_nodes(self, ip_addresses: list[str]) -> None:
+        for address in ip_addresses:
+            if address not in self._addresses and len(self.nodes) < MAX_SEARCHED_ADDRESSES:
+                self.schedule.add_node(len(self.nodes))
+                self.nodes.append(NodeSearchState())
+                self._addresses.append(address)
+
+    def adopt_attempt(self, attempt: RequestAttempt) -> None:
+        """Take over the first request. Another search may have found a new master since then."""
+        node = 0
+        if attempt.pending.ip_address in self._addresses:
+            node = self._addresses.index(attempt.pending.ip_address)
+        super().adopt_attempt(replace(attempt, pending=replace(attempt.pending, node=node)))
+
+    def _get_entry(self, _node: int, /) -> int:
+        return 0
+
+    def _address_request(self, pending: PendingRequest, node: int, /) -> PendingRequest:
+        if not self._has_several_nodes:
+            return pending
+        return replace(pending, node=node, ip_address=self._addresses[node])
+
+    def _is_known_master(self, node: int, topology: Topology) -> bool:
+        is_master_address = self._addresses[node] in self.context.tracker.ip_addresses[:1]
+        return topology.master is not None and (is_master_address or not self._has_several_nodes)
+
+    def _find_named_master(self, problem: ErrorReply, now: float, /) -> int | None:
+        """Identify the master by its role, or else as one of the nodes that do not respond."""
+        if not self._has_several_nodes:
+            return super()._find_named_master(problem, now)
+        if problem.master is None:
+            return None
+        for node, role in self._roles.items():
+            if role is problem.master:
+                return node
+        if sorted(map(is_ipv6, self._addresses)) == [False, True]:
+            return None  # Probably one dual-stack standby, which says nothing about the master.
+        unidentified = set(range(len(self.nodes))) - self._roles.keys() - self._ignored_nodes
+        for node in unidentified:
+            if not self.nodes[node].failures and not self._has_slow_request(node, now):
+                return None
+        return min(unidentified, default=None)
+
+    def _choose_long_poll(self, node: int, now: float) -> LongPoll | None:
+        if self._has_several_nodes and node not in self._roles:
+            return None  # First find out which server this is.
+        return super()._choose_long_poll(node, now)
+
+    def _handle_attempt_result(
+        self, attempt: RequestAttempt, event: HttpResponse | RequestFailure
+    ) -> MasterResponse | None:
+        """Also record which address was used, and add the others if it has failed."""
+        node = attempt.pending.node
+        if event.ip_addresses:
+            self._addresses[node] = event.ip_addresses[0]
+        response = super()._handle_attempt_result(attempt, event)
+        if isinstance(event, RequestFailure) and event.kind not in FOREIGN_RESPONSE_KINDS:
+            self._add_nodes(_select_first_family(event.ip_addresses))
+        if self._has_several_nodes:
+            if response is not None or not self.context.tracker.ip_addresses:
+                self._store_addresses(event.ip_addresses)
+            if not event.ip_addresses and 0 not in [state.failures for state in self.nodes]:
+                # The network may have changed. Let the transport choose from all addresses again.
+                self.context.tracker.ip_addresses = ()
+                self._add_nodes([""])
+        return response
+
+    def _store_addresses(self, ip_addresses: tuple[str, ...]) -> None:
+        """Keep the addresses for later requests, unless that would bind them to IPv6 needlessly."""
+        same_family = _select_first_family(ip_addresses)
+        is_usable = len(same_family) > 1
+        if is_usable and is_ipv6(same_family[0]):
+            is_usable = len(same_family) == len(ip_addresses)
+        self.context.tracker.ip_addresses = tuple(same_family) if is_usable else ()
+
+    def _handle_reply(
+        self, attempt: RequestAttempt, response: HttpResponse, reply: Reply
+    ) -> MasterResponse | None:
+        """Also add the other addresses if the reply is not from the current master."""
+        node = attempt.pending.node
+        if self._is_stray_server(node, reply):
+            self.nodes[node].has_responded = True
+            self._discard_foreign_reply(attempt, response, reply)
+            return None
+        self._ignored_nodes.discard(node)
+        is_duplicate = reply.sender.role in [
+            role
+            for other, role in self._roles.items()
+            if other < node and not self.nodes[other].failures
+        ]
+        self._roles[node] = reply.sender.role
+        result = super()._handle_reply(attempt, response, reply)
+        if result is not None or reply.is_master is None:
+            return result
+        previous_count = len(self.nodes)
+        self._add_nodes(select_triad_addresses(response.ip_addresses))
+        added_count = len(self.nodes) - previous_count
+        if is_duplicate and is_ipv6(self._addresses[node]) and not is_ipv6(self._addresses[0]):
+            # The same server responds over IPv4.
+            self._ignored_nodes.add(node)
+            self.schedule.retry_at(node, inf)
+            response.discard_connection()
+        elif added_count:
+            # Let the new nodes have their turns before this one gets a long poll.
+            self.schedule.retry_at(node, response.now + added_count * self._slow_threshold_s)
+        return None
+
+    def _is_stray_server(self, node: int, reply: Reply) -> bool:
+        """Return whether a reply is from another cluster, which has not replaced the known one.
+
+        The topology would switch clusters on any such reply, and all leases would be lost.
+        """
+        topology = self.context.tracker.topology
+        if not self._has_several_nodes or topology.cluster in (None, reply.sender.cluster):
+            return False
+        self._ignored_nodes.add(node)
+        # A cluster ID is provisional until the first election.
+        if not reply.sender.term:
+            return True
+        if not topology.term:
+            return False
+        failed_nodes = {other for other, state in enumerate(self.nodes) if state.failures}
+        return len(self._ignored_nodes | failed_nodes) < len(self.nodes)
+
+    def _build_failure_result(self, now: float) -> MasterUnavailableResult:
+        result = super()._build_failure_result(now)
+        return replace(result, server_count=1, responding_nodes=min(1, result.responding_nodes))

@@ -1,0 +1,47 @@
+"""A real triad with TLS behind a single dual-stack DNS name."""
+
+import asyncio
+
+import trustme
+
+from palclient import AsyncClient, Client
+from tests.support.dns import define_host
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.server_tls import wait_for_renewal
+
+
+def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
+    hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
+    port = triad.primary.port
+    authority = trustme.CA()
+    ca_file = tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(ca_file)
+    certificate = authority.issue_cert("pool.test", *hosts)
+    certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
+    server_lines = [f"SERVER {host} ANY {port}" for host in hosts]
+    for node, host in zip(triad.nodes, hosts, strict=True):
+        node.host = host
+        node.port = port
+        node.command += ["--ttl", 30, "--tls-cert", tmp_path / "tls.pem", "--allow-plain"]
+        other_lines = node.license.read_text().splitlines()[len(hosts) :]
+        node.license.write_text("\n".join([*server_lines, *other_lines, ""]))
+    first_master = triad.start()
+    # The tertiary, which is never the master, comes first. Nothing listens on IPv6.
+    define_host(monkeypatch, "pool.test", ["::1", *reversed(hosts)])
+    servername = f"{port}@pool.test"
+
+    async def check_out_async():
+        async with AsyncClient(servername, tls=ca_file) as client:
+            assert (await client.status(timeout=LIMIT_S)).master is not None
+            lease = await client.checkout("F", timeout=LIMIT_S)
+            assert lease.valid
+
+    with Client(servername, tls=ca_file) as client:
+        lease = client.checkout("F", timeout=LIMIT_S)
+        first_master.pause()
+        wait_for_renewal(client)
+        assert lease.valid
+        triad.start(first_master).kill()
+        wait_for_renewal(client)
+        assert lease.valid
+        asyncio.run(check_out_async())
