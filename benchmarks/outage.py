@@ -2,8 +2,9 @@
 
 The model has a share of 50,000 desktops, and gives each server that share of a core, so that the
 load generator has CPU time to spare. All responses are signed. Each simulated desktop has its own
-address and connection, and follows palclient's timing. Real clients of this version and of earlier
-releases run among them. Each episode takes 10 to 15 minutes.
+connection, and follows palclient's timing. It also has its own address, unless it is in an office
+behind NAT. Real clients of this version and of earlier releases run among them, and share one
+address. Each episode takes 10 to 15 minutes.
 
 ``python -m benchmarks.outage restart ecdsa`` runs one episode.
 """
@@ -48,6 +49,10 @@ KEY_TYPES = {"rsa": trustme.KeyType.RSA, "ecdsa": trustme.KeyType.ECDSA}
 REAL_CLIENTS = 20
 RELEASES = ("3c9e8fe3", "4e4238f4")
 
+OFFICES = 10
+OFFICE_PERCENT = 80
+"""With ``--offices``, this percentage of the desktops shares one address per office."""
+
 ARRIVAL_S = 400.0
 """The desktops take their seats evenly over this time, or more slowly if the server is busy."""
 
@@ -76,7 +81,8 @@ CLIENT_TLS.set_ecdh_curve(KEY_EXCHANGE)
 
 
 def outages(_rounds):
-    """Run each episode once with each kind of certificate."""
+    """Run each episode once with each kind of certificate, and a restart with offices."""
+    yield from episode("restart", KEY_TYPES["rsa"], has_offices=True)
     for key_type in KEY_TYPES.values():
         for name in EPISODES:
             yield from episode(name, key_type)
@@ -109,7 +115,7 @@ def _reconnect_s(running, ids):
     return (running.cpu_s() - before_s) / len(ids)
 
 
-def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=()):
+def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=(), has_offices=False):
     """Return the figures of an episode. ``flags`` are passed to the servers."""
     raise_descriptor_limit()
     size = round(campus * share)
@@ -118,7 +124,11 @@ def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=()):
         ports, fail = EPISODES[name](stack, Path(folder), site, flags, share)
         sources = {"today": TODAY} | {each: released(each) for each in RELEASES}
         real = {key: _start_real(stack, each, site, ports) for key, each in sources.items()}
-        desktops = [Desktop(number, ports[:2], site.fields) for number in range(size)]
+        addresses = [_choose_address(number, has_offices) for number in range(size)]
+        desktops = [
+            Desktop(number, address, ports[:2], site.fields)
+            for number, address in enumerate(addresses)
+        ]
         ttl_s = asyncio.run(_play(desktops, real.values(), fail))
         lost = {key: int(process.stdout.readline()) for key, process in real.items()}
     left_s = min(each.least_left_s for each in desktops)
@@ -126,6 +136,7 @@ def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=()):
     goal = "" if flags else "0"
     return [
         Figure(what=what, ours=ttl_s, unit="s"),
+        Figure(what="  client addresses", ours=len(set(addresses))),
         Figure(what="  leases lost", ours=sum(each.is_lost for each in desktops), goal=goal),
         Figure(what="  least time left of a lease", ours=round(left_s), unit="s"),
         *(
@@ -133,6 +144,12 @@ def episode(name, key_type, *, campus=CAMPUS, share=SHARE, flags=()):
             for key, number in lost.items()
         ),
     ]
+
+
+def _choose_address(number, has_offices):
+    if has_offices and number % 100 < OFFICE_PERCENT:
+        return f"127.2.0.{number % OFFICES + 1}"
+    return f"127.1.{number // 250}.{number % 250 + 1}"
 
 
 async def _play(desktops, real, fail):
@@ -168,7 +185,8 @@ async def _until(condition, limit_s):
 class Desktop:
     """Holds one seat, and never claims it again. It asks the next port when one fails."""
 
-    def __init__(self, number, ports, fields):
+    def __init__(self, number, address, ports, fields):
+        self._address = address
         self._number, self._ports, self._fields = number, list(ports), fields
         self._id = load.lease_id_of(1, number)
         self._reader = self._writer = None
@@ -227,9 +245,8 @@ class Desktop:
     async def _ask(self, request):
         if self._reader is None or self._reader.at_eof():
             self._hang_up()
-            source = f"127.1.{self._number // 250}.{self._number % 250 + 1}", 0
             self._reader, self._writer = await asyncio.open_connection(
-                HOST, self._ports[0], ssl=CLIENT_TLS, local_addr=source
+                HOST, self._ports[0], ssl=CLIENT_TLS, local_addr=(self._address, 0)
             )
         sent_at = time.monotonic()
         self._writer.write(request)
@@ -318,6 +335,9 @@ def main():
     parser.add_argument("--desktops", type=int, default=CAMPUS, help="at full scale")
     parser.add_argument("--share", type=float, default=SHARE, help="of the desktops and of a core")
     parser.add_argument("--ttl", help="of the servers (default: adaptive)")
+    parser.add_argument(
+        "--offices", action="store_true", help=f"put most desktops behind {OFFICES} addresses"
+    )
     options = parser.parse_args()
     figures = episode(
         options.episode,
@@ -325,6 +345,7 @@ def main():
         campus=options.desktops,
         share=options.share,
         flags=["--ttl", options.ttl] if options.ttl else [],
+        has_offices=options.offices,
     )
     for figure in figures:
         print(figure.line())

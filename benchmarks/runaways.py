@@ -145,7 +145,6 @@ async def _run_away(kind, port, seconds, fields, run):
 
     first = int(run) * CONNECTIONS
     tasks = [asyncio.create_task(loop(KINDS[kind](first + n))) for n in range(CONNECTIONS)]
-    # Its handshakes are held to their share, too.
     with suppress(TimeoutError):
         async with asyncio.timeout(10):
             for _ in tasks:
