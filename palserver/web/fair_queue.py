@@ -3,6 +3,9 @@
 Each address has a token bucket per priority, kept as a virtual time: every request advances
 ``ready_at`` by a multiple of its cost, and a bucket whose ``ready_at`` is in the future is in debt.
 Debt only matters under contention, so an address that has the server to itself is not throttled.
+
+TLS handshakes are not charged, so addresses simply take turns. After an outage, a whole office
+behind one NAT address has to reconnect before its leases expire, and looks just like a flood.
 """
 
 from __future__ import annotations
@@ -21,6 +24,9 @@ SLICE_S = 0.001
 
 RENEWAL_SLICE_FACTOR = 4
 """Renewals get larger slices, because loop overhead is a large part of their cost."""
+
+STALE_COST_S = SLICE_S / 16
+"""How much of a slice it takes to drop a stale request."""
 
 COST_MULTIPLIER = 4
 """Under contention, the waiting buckets of one priority share a quarter of the server's time.
@@ -63,7 +69,7 @@ class Priority(IntEnum):
     REJECTION = 5
 
 
-_CHECKOUT_PRIORITIES = frozenset({Priority.CHECKOUT, Priority.HANDSHAKE})
+_UNCHARGED = frozenset({Priority.RENEWAL, Priority.HANDSHAKE})
 _REJECTABLE = frozenset({Priority.CHECKOUT, Priority.REPORT})
 _INITIAL_COST_S = {Priority.HANDSHAKE: SLICE_S, Priority.REPORT: SLICE_S}
 
@@ -100,14 +106,22 @@ _BucketHeap = list[tuple[float, int, TokenBucket[Ticket]]]
 class FairQueue(Generic[Ticket]):
     """Decides which request to admit next, and which to reject."""
 
-    def __init__(self, resolve: Callable[[Ticket, bool], None], write_cost_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        resolve: Callable[[Ticket, bool], None],
+        write_cost_s: float = 0.0,
+        is_stale: Callable[[Ticket], bool] = lambda _: False,
+    ) -> None:
         """Create an empty queue that shares the server's time fairly between client addresses.
 
         Args:
             resolve: Called once per queued request, with True to admit it or False to reject it.
             write_cost_s: The estimated cost of storing a checkout, which is incurred in another
                 process and cannot be measured.
+            is_stale: Whether a queued request is no longer worth serving. It is rejected without
+                using up its address's turn, or a long queue would never reach a live request.
         """
+        self._is_stale = is_stale
         self._resolve = resolve
         self._write_cost_s = write_cost_s
         self._buckets: dict[tuple[Priority, str], TokenBucket[Ticket]] = {}
@@ -132,7 +146,7 @@ class FairQueue(Generic[Ticket]):
         """Admit a request without queuing if possible. On False, the caller must `enqueue` it."""
         # Rate limits only apply while another client is checking out a license, so remember the
         # last two addresses that did so within their fair share.
-        if bucket.priority in _CHECKOUT_PRIORITIES and not _exceeds_fair_share(bucket, now):
+        if bucket.priority is Priority.CHECKOUT and not _exceeds_fair_share(bucket, now):
             last_address, _ = self._last_checkout
             if bucket.address != last_address:
                 self._last_checkout_by_other_address = self._last_checkout
@@ -211,8 +225,11 @@ class FairQueue(Generic[Ticket]):
             arrived_at, ticket = queue.popleft()
             if bucket.priority in _REJECTABLE and arrived_at < now - MAX_WAIT_S:
                 self._resolve(ticket, False)  # Reject.
+            elif self._is_stale(ticket):
+                cost_s += STALE_COST_S
+                self._resolve(ticket, False)  # Reject.
             else:
-                cost_s = self._charge(bucket, now)
+                cost_s += self._charge(bucket, now)
                 self._resolve(ticket, True)  # Admit.
                 break
         # Charging changed the bucket's sort key, so reinsert it.
@@ -226,7 +243,7 @@ class FairQueue(Generic[Ticket]):
 
     def _charge(self, bucket: TokenBucket[Ticket], now: float) -> float:
         """Charge a request to its bucket, and return how much of the time slice it uses."""
-        if bucket.priority:  # Renewals (priority 0) are never charged.
+        if bucket.priority not in _UNCHARGED:
             cost_s = bucket.cost_s + self._write_cost_s * (bucket.priority is Priority.CHECKOUT)
             charge_s = cost_s * COST_MULTIPLIER * (len(self._heaps[bucket.priority]) or 1)
             ready_at = max(bucket.ready_at, now - MAX_CREDIT_S) + charge_s
@@ -250,7 +267,7 @@ class FairQueue(Generic[Ticket]):
             return now < checkout_at + CONTENTION_WINDOW_S
         # This client made the latest checkout. Its other requests, such as reports, could delay its
         # next one, so limit them briefly too.
-        is_checkout = bucket.priority in _CHECKOUT_PRIORITIES
+        is_checkout = bucket.priority is Priority.CHECKOUT
         if not is_checkout and now < checkout_at + SAME_ADDRESS_WINDOW_S:
             return True
         _, other_address_checkout_at = self._last_checkout_by_other_address

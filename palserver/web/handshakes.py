@@ -1,4 +1,4 @@
-"""Detect and schedule TLS handshakes, and charge their cost to the client address."""
+"""Detect and schedule TLS handshakes, and measure their cost."""
 
 from __future__ import annotations
 
@@ -66,19 +66,20 @@ async def wait_for_admission(
     are about to, would delay the rest until they time out too, and none would be served.
     """
     started_at = perf_counter()
-    await scheduler.wait_for_admission(scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address))
-    waited_s = perf_counter() - started_at
-    if sys.platform == "linux":
-        if waited_s > MAX_QUEUE_WAIT_S:
-            # The client is probably about to time out, so wait and see whether it does. Those with
-            # a longer timeout, such as browsers, are still served.
-            await asyncio.sleep(CLIENT_TIMEOUT_S - waited_s)
-        if may_have_disconnected(sock):
-            raise ConnectionAbortedError
-    elif waited_s > MAX_QUEUE_WAIT_S:
-        # Only Linux can detect the disconnect, so assume one. The client will retry.
+
+    def is_stale() -> bool:
+        is_late = perf_counter() - started_at > MAX_QUEUE_WAIT_S
+        return is_late or (sys.platform == "linux" and may_have_disconnected(sock))
+
+    if await scheduler.wait_for_handshake(address, is_stale):
+        return
+    if may_have_disconnected(sock):
+        raise ConnectionAbortedError  # If the client is still there, it will retry.
+    # The client is probably about to time out, so wait and see whether it does. Those with a longer
+    # timeout, such as browsers, queue again: starting them all together would block the event loop.
+    await asyncio.sleep(started_at + CLIENT_TIMEOUT_S - perf_counter())
+    if not await scheduler.wait_for_handshake(address, lambda: may_have_disconnected(sock)):
         raise ConnectionAbortedError
-    scheduler.on_handshake()
 
 
 def may_have_disconnected(sock: socket.socket) -> bool:
@@ -92,6 +93,6 @@ def may_have_disconnected(sock: socket.socket) -> bool:
 
 
 def record_cost(scheduler: RequestScheduler, address: str, tls: TimedSSLObject) -> None:
-    """Record the cost of a completed handshake in its address's bucket."""
+    """Record the cost of a completed handshake, which determines how many fit into a slice."""
     bucket = scheduler.fair_queue.get_bucket(Priority.HANDSHAKE, address)
     bucket.record_cost(CONNECTION_COST_FACTOR * tls.handshake_s)

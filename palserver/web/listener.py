@@ -277,7 +277,7 @@ class WebServer:
     async def _open(self, connection: ClientConnection, sock: socket.socket) -> None:
         """Attach an accepted socket to its HTTP protocol, performing a TLS handshake if needed.
 
-        Handshakes are expensive, so they are rate limited and charged to the client's address.
+        Handshakes are expensive, so they yield to license requests, and addresses take turns.
         """
         try:
             use_tls = self.node.files.tls and await self._wait_to_start_tls(connection, sock)

@@ -111,13 +111,12 @@ class LicenseApiEndpoint:
     def _prioritize_renewal(self, request: Renew, now: float) -> Priority:
         """Give a lease renewal top priority, unless it is for unknown leases or a rapid repeat.
 
-        Those are demoted, so that a misbehaving client cannot crowd out real renewals: to STATUS
-        priority (rate limited), or to REPORT priority (also dropped under load).
+        Those are rate limited, so that a misbehaving client cannot crowd out real renewals. They
+        are never rejected: each retry would have to be decoded, which is much of their cost.
         """
         lease_id = self._find_active_id(request.ids)
         if lease_id is None:
-            # Only the master server can be sure that a lease is unknown.
-            return Priority.REPORT if self._node.master else Priority.STATUS
+            return Priority.STATUS
         if now > self._window_started_at + REPEAT_RENEWAL_WINDOW_S:
             self._recently_renewed = set()
             self._window_started_at = now

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from time import perf_counter
+from typing import NamedTuple
 
 from palserver.model.timing import NEVER
 from palserver.web.fair_queue import FairQueue, Priority, TokenBucket
@@ -21,7 +22,12 @@ STORE_LAG_PAUSE_S = 0.1
 ITERATIONS_PER_HANDSHAKE = 16
 """How many event loop iterations admit no queued work after each TLS handshake."""
 
-Admission = asyncio.Future[bool]
+
+class Admission(NamedTuple):
+    """A queued request's pending decision, and an optional check for whether to drop it."""
+
+    decision: asyncio.Future[bool]
+    is_stale: Callable[[], bool] | None
 
 
 class RequestScheduler:
@@ -37,7 +43,7 @@ class RequestScheduler:
     def __init__(self, is_store_lagging: Callable[[], bool], write_cost_s: float) -> None:
         self._is_store_lagging = is_store_lagging
         self._loop = asyncio.get_running_loop()
-        self.fair_queue: FairQueue[Admission] = FairQueue(_resolve, write_cost_s)
+        self.fair_queue: FairQueue[Admission] = FairQueue(_resolve, write_cost_s, _is_stale)
         self.rejected_count = 0
         self._next_slice: asyncio.Handle | None = None
         self._next_slice_at = NEVER
@@ -46,14 +52,7 @@ class RequestScheduler:
     async def wait_for_admission(self, bucket: TokenBucket[Admission]) -> bool:
         """Wait until a request is admitted (True) or rejected due to overload (False)."""
         now = perf_counter()
-        if self.fair_queue.try_admit(bucket, now):
-            return True
-        admission: Admission = self._loop.create_future()
-        self.fair_queue.enqueue(bucket, admission, now)
-        # If the bucket already had queued requests, a wakeup is already scheduled.
-        if len(bucket.queue) == 1:
-            self._schedule_slice(now, now)
-        if await admission:
+        if self.fair_queue.try_admit(bucket, now) or await self._enqueue(bucket, now):
             return True
         self.rejected_count += 1
         # Delay and rate limit the rejection itself, to slow down clients that retry immediately.
@@ -62,7 +61,28 @@ class RequestScheduler:
         await self.wait_for_admission(rejection_bucket)
         return False
 
-    def on_handshake(self) -> None:
+    async def wait_for_handshake(self, address: str, is_stale: Callable[[], bool]) -> bool:
+        """Wait for an address's turn at a TLS handshake. Return False if it is stale by then."""
+        now = perf_counter()
+        bucket = self.fair_queue.get_bucket(Priority.HANDSHAKE, address)
+        if is_stale():
+            return False
+        if self.fair_queue.try_admit(bucket, now) or await self._enqueue(bucket, now, is_stale):
+            self._on_handshake()
+            return True
+        return False
+
+    def _enqueue(
+        self, bucket: TokenBucket[Admission], now: float, is_stale: Callable[[], bool] | None = None
+    ) -> asyncio.Future[bool]:
+        admission = Admission(self._loop.create_future(), is_stale)
+        self.fair_queue.enqueue(bucket, admission, now)
+        # If the bucket already had queued requests, a wakeup is already scheduled.
+        if len(bucket.queue) == 1:
+            self._schedule_slice(now, now)
+        return admission.decision
+
+    def _on_handshake(self) -> None:
         """Admit no queued work for a few event loop iterations, so that etcd calls can progress.
 
         A TLS handshake takes milliseconds, and an etcd call takes dozens of iterations. With a
@@ -105,5 +125,12 @@ class RequestScheduler:
 
 
 def _resolve(admission: Admission, is_admitted: bool) -> None:  # noqa: FBT001 - a callback
-    if not admission.done():
-        admission.set_result(is_admitted)
+    if not admission.decision.done():
+        admission.decision.set_result(is_admitted)
+
+
+def _is_stale(admission: Admission) -> bool:
+    if admission.is_stale is None:
+        return False
+    # A cancelled handshake has closed its socket, which can no longer be polled.
+    return admission.decision.cancelled() or admission.is_stale()

@@ -47,18 +47,18 @@ def start_refusing(server, *flags):
 
 
 def test_only_what_can_wait_is_refused(server):
-    """An unknown id gives a renewal no priority, and takes none away."""
+    """Renewals are never rejected, even those of unknown IDs."""
     server.write_license(X="permanent 3")
     held = start_refusing(server)
     renew = partial(server.ask, "POST", "/v1/renewals")
     refused = [
         server.take(feature="X"),
-        renew({"ids": [new_id()]}),
         *(server.ask("GET", path) for path in ("/v1/usage", "/metrics", "/console/login")),
     ]
     assert {(r.status, r.problem, r.headers["retry-after"]) for r in refused} == {
         (503, "overloaded", "1")
     }
+    assert renew({"ids": [new_id()]}).status == 200
     for _ in range(3):
         assert "ttl_s" in renew({"ids": [new_id(), held]}).body["results"][held]
     assert [server.ask("GET", path).status for path in ("/v1/status", "/healthz")] == [200, 200]
@@ -167,8 +167,8 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
     server.start(*site.flags, ahead_s=0)
     server.execute(
         "import asyncio; from palserver.web.scheduler import RequestScheduler as S;"
-        "wait = S.wait_for_admission; S.wait_for_admission = lambda s, bucket:"
-        " asyncio.Future() if bucket.address == '127.0.0.2' else wait(s, bucket)"
+        "wait = S.wait_for_handshake; S.wait_for_handshake = lambda s, address, is_stale:"
+        " asyncio.Future() if address == '127.0.0.2' else wait(s, address, is_stale)"
     )
     with ExitStack() as stack:
         loop = [

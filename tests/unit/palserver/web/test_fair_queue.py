@@ -92,7 +92,8 @@ def test_loops_neither_delay_nor_fail_the_others(rank, addresses):
         assert len(server.waits[each]) > 2.5 / pauses_s[each[0]]
         assert median(server.waits[each]) <= COSTS_S[Priority.REPORT]
         assert server.refused[each] == 0
-    assert sum(server.busy_s.values()) < 3 / 2
+    if rank is not Priority.HANDSHAKE:  # Handshakes may use all idle time.
+        assert sum(server.busy_s.values()) < 3 / 2
     assert server.longest_turn_s < 15 * SLICE_S
     is_refused = server.refused[rank, "loop0"] > 0
     assert is_refused == (rank in {Priority.CHECKOUT, Priority.REPORT})
@@ -107,9 +108,40 @@ def test_one_address_alone_gets_the_whole_server(rank):
         server.add(each, "desktop", pause_s=0.5) for each in (Priority.STATUS, Priority.REPORT)
     ]
     server.run(5)
-    assert not server.refused or rank is Priority.RENEWAL
+    assert not server.refused[head]
+    if rank is Priority.CHECKOUT:  # The other two are never in debt, so reports wait for them.
+        assert not server.refused
     assert server.busy_s[head] > 0.95 * 5
     assert all(server.waits[each] for each in others) or rank is Priority.RENEWAL
+
+
+@pytest.mark.parametrize("other_priority", [Priority.CHECKOUT, Priority.HANDSHAKE])
+def test_office_reconnects_at_full_speed_beside_other_client(other_priority):
+    server = Server()
+    server.add(other_priority, "desktop", pause_s=1)
+    office = server.add(Priority.HANDSHAKE, "office", 400, pause_s=60, cost_s=0.01)
+    server.run(4.5)
+    assert len(server.waits[office]) == 400
+
+
+def test_addresses_take_turns_at_handshakes():
+    server = Server()
+    flood = server.add(Priority.HANDSHAKE, "flood", 1_000)
+    office = server.add(Priority.HANDSHAKE, "office", 10)
+    server.run(1)
+    assert server.busy_s[office] == pytest.approx(server.busy_s[flood], rel=0.05)
+
+
+def test_stale_handshakes_do_not_use_up_turn():
+    decisions = []
+    queue = FairQueue(
+        lambda *decision: decisions.append(decision), is_stale=lambda ticket: ticket == "stale"
+    )
+    for ticket in ("stale", "stale", "live"):
+        queue.enqueue(queue.get_bucket(Priority.HANDSHAKE, "office"), ticket, 0.0)
+        queue.enqueue(queue.get_bucket(Priority.HANDSHAKE, "flood"), "flood", 0.0)
+    queue.run_slice(0.0)
+    assert decisions == [("stale", False), ("stale", False), ("live", True)]
 
 
 def test_a_burst_from_one_address_is_not_refused():
