@@ -10,7 +10,8 @@ them. Decisions are made in `core`, threads are in `runtime`, and sockets are in
     shared_lease.py             the reference-counted leases behind ``palclient.seat``
     operations.py               status, usage and borrowing
     sources/                    where a lease gets its seats: servers, borrowing or license files
-    redirects.py                switching servers after a configuration change
+    rerouting.py                switching servers after a configuration change
+    config_monitor.py           polling for such a change while a lease has no seat
     sessions/                   one session per cluster, with check-ins and event delivery
     connection/                 configuration loading, and the routes built from it
     wall_clock.py               the date, which tests can replace
@@ -24,7 +25,7 @@ cluster, its old seat stays in use until the check-in arrives or the TTL expires
 2. A checkout ID is registered before its request is sent. If the grant is lost or arrives too late,
    that ID is checked in (`CheckoutOperation.flow`, `SeatTransfer`, `LeaseTable.begin_claim`).
 3. Before a lease requests a seat from newly configured servers, the client checks whether they are
-   the cluster that already holds its seat (`redirects.choose_session`).
+   the cluster that already holds its seat (`rerouting.choose_session`).
 4. `sources.borrowed` explains why a borrowed seat is never used twice, and `core` why a lease
    expires before the servers free its seat.
 

@@ -19,10 +19,11 @@ from palclient.client.arguments import (
     check_timeout,
     make_closed_error,
 )
+from palclient.client.config_monitor import ConfigMonitor
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import TransportFactory, make_verifier
 from palclient.client.operations import borrow_flow, return_borrowed_flow, usage_flow
-from palclient.client.redirects import ConfigMonitor, RedirectingCall
+from palclient.client.rerouting import ReroutingCall
 from palclient.client.sessions.listeners import ListenerRegistry
 from palclient.client.sessions.pool import SessionPool
 from palclient.client.sessions.provider import OpenedSession, PoolRef, SessionProvider
@@ -238,7 +239,7 @@ class BaseClient(Generic[TransportT]):
         )
 
 
-def _create_call(opened: OpenedSession) -> RedirectingCall:
-    return RedirectingCall(
+def _create_call(opened: OpenedSession) -> ReroutingCall:
+    return ReroutingCall(
         opened.session, opened.config_loader, CheckoutTimeouts(timeout_s=opened.timeout_s)
     )

@@ -8,7 +8,7 @@ from contextlib import suppress
 from palclient.client.arguments import CheckoutArguments, new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
-from palclient.client.redirects import RedirectingCall, transfer_seats
+from palclient.client.rerouting import ReroutingCall, transfer_seats
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core import reports
@@ -77,10 +77,10 @@ def _fetch_status(context: RequestRoutingContext, timeout_s: float) -> Flow[Tria
     return status
 
 
-def usage_flow(call: RedirectingCall, policy: RetryPolicy) -> Flow[tuple[FeatureUsage, ...]]:
+def usage_flow(call: ReroutingCall, policy: RetryPolicy) -> Flow[tuple[FeatureUsage, ...]]:
     """Fetch the master's usage report."""
 
-    def attempt(call: RedirectingCall) -> Flow[tuple[FeatureUsage, ...]]:
+    def attempt(call: ReroutingCall) -> Flow[tuple[FeatureUsage, ...]]:
         context = call.session.create_request_context(policy, call.on_no_response, is_isolated=True)
         return reports.fetch_usage(context, now=monotonic(), timeout_s=call.limits.timeout_s)
 
@@ -105,11 +105,11 @@ def borrow_flow(
 
     lease = record or _find_matching_lease(session, arguments.request)
     if lease is None:
-        call = RedirectingCall(session, loader, arguments.limits)
+        call = ReroutingCall(session, loader, arguments.limits)
     else:
         call = _create_lease_call(lease, arguments.limits)
 
-    def attempt(call: RedirectingCall) -> Flow[BorrowedSeat]:
+    def attempt(call: ReroutingCall) -> Flow[BorrowedSeat]:
         # If this attempt goes to different servers, the lease needs a seat from them first.
         if lease is not None and get_lease_context(lease).session is not call.session:
             yield from _move_lease(lease, call.session, call.limits.timeout_s)
@@ -130,7 +130,7 @@ def _find_matching_lease(session: ClusterSession, request: CheckoutRequest) -> L
     return None
 
 
-def _create_lease_call(record: LeaseRecord, limits: CheckoutTimeouts) -> RedirectingCall:
+def _create_lease_call(record: LeaseRecord, limits: CheckoutTimeouts) -> ReroutingCall:
     """Create the retry wrapper for a request that borrows or returns a lease's seats.
 
     A failed request is normally retried on any newly configured servers. If the lease is borrowed
@@ -141,7 +141,7 @@ def _create_lease_call(record: LeaseRecord, limits: CheckoutTimeouts) -> Redirec
     is_borrowed = bool(grant.borrowed_until)
     is_pinned = is_borrowed or not record.reacquire
     cluster_filter = (lambda cluster: cluster == grant.cluster) if is_pinned else None
-    return RedirectingCall(context.session, context.config_loader, limits, record, cluster_filter)
+    return ReroutingCall(context.session, context.config_loader, limits, record, cluster_filter)
 
 
 def _move_lease(record: LeaseRecord, target: ClusterSession, timeout_s: float) -> Flow[None]:
@@ -165,7 +165,7 @@ def _move_lease(record: LeaseRecord, target: ClusterSession, timeout_s: float) -
 
 
 def return_borrowed_flow(
-    call: RedirectingCall,
+    call: ReroutingCall,
     feature: str,
     policy: RetryPolicy,
     other_sessions: Sequence[ClusterSession],

@@ -79,7 +79,9 @@ AREAS = {
         ],
         is_traced=False,
     ),
-    "following": Area(["palclient/client/redirects.py"], CLIENT_TESTS),
+    "following": Area(
+        ["palclient/client/rerouting.py", "palclient/client/config_monitor.py"], CLIENT_TESTS
+    ),
     "moving": Area(["palclient/client/sources/switching.py"], CLIENT_TESTS),
     "loans": Area(
         ["palclient/client/sources/borrowed/*.py"],

@@ -21,7 +21,7 @@ from palclient.platforms.locks import new_lock
 from palclient.runtime.parent_check import new_parent_check
 
 if TYPE_CHECKING:
-    from palclient.client.redirects import ConfigMonitor
+    from palclient.client.config_monitor import ConfigMonitor
 
 # How many sessions without leases keep their connection and thread for reuse.
 MAX_IDLE_SESSIONS = 8

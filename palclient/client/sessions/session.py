@@ -54,7 +54,7 @@ class ClusterSession:
         route: How to reach the servers. It is replaced when a new configuration leads to the same
             servers, for example under different names or over TLS.
         config_monitor: Reloads the configuration while the servers grant no seat. See
-            ``redirects.py``.
+            ``config_monitor.py``.
     """
 
     def __init__(self, pool: SessionPool, route: LicenseServerRoute) -> None:

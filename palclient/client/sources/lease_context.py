@@ -7,7 +7,7 @@ from copy import copy
 
 from palclient.client.arguments import CheckoutArguments
 from palclient.client.connection.config_loader import ConfigLoader
-from palclient.client.redirects import KEY_RELOAD_TIMEOUT_S, reload_access_key
+from palclient.client.rerouting import KEY_RELOAD_TIMEOUT_S, reload_access_key
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.switching import (
     BorrowExpiryHandler,

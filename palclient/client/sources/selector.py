@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from palclient.client.arguments import CheckoutArguments, make_closed_error, new_checkout_id
 from palclient.client.connection.config_loader import DEFAULT_LOAD_TIMEOUT_S, MIN_LOAD_TIMEOUT_S
-from palclient.client.redirects import RedirectingCall
+from palclient.client.rerouting import ReroutingCall
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import CheckoutProgress, CheckoutResult, CheckoutTimeouts, checkout
 from palclient.core.flow import Flow
@@ -236,7 +236,7 @@ class LicenseSourceSelector:
 
     def send_checkout(
         self,
-        call: RedirectingCall,
+        call: ReroutingCall,
         request: CheckoutRequest,
         progress: CheckoutProgress,
         on_waiting: Callable[[Waiting], None],
@@ -421,7 +421,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         original_session = context.session
         if not original_session.has_servers:
             return copy(context.config_error)
-        call = RedirectingCall(original_session, context.config_loader, limits)
+        call = ReroutingCall(original_session, context.config_loader, limits)
         try:
             result = yield from call.run(self._request_seats)
         except PalError as error:
@@ -450,7 +450,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         self.lease_context.session = session
         session.register_checkout(self.request.id)
 
-    def _request_seats(self, call: RedirectingCall) -> Flow[CheckoutResult]:
+    def _request_seats(self, call: ReroutingCall) -> Flow[CheckoutResult]:
         """Send the checkout. If no seat is free, check in stale borrowed seats and retry once.
 
         A borrowed seat is stale if an interrupted operation left it held on the servers.

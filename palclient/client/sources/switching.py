@@ -2,7 +2,7 @@
 
 `LicenseSourceRefresher` does this for ``lease.refresh()``, and `OfflineLicenseFallback` when the
 lease's source expires. Two related jobs are elsewhere: ``core/renewal.py`` reclaims lost seats, and
-``redirects.py`` moves leases to newly configured servers.
+``config_monitor.py`` moves leases to newly configured servers.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from palclient.client.arguments import make_closed_error, new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
-from palclient.client.redirects import RedirectingCall, choose_session
+from palclient.client.rerouting import ReroutingCall, choose_session
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.selector import LicenseSourceSelector
@@ -177,7 +177,7 @@ class _ServerSeatSwitcher(_LicenseSourceSwitcher):
     def can_switch_to(self, local_license: LocalLicense, remaining_s: float) -> bool:  # noqa: ARG002
         return self.record.borrow_operation is None
 
-    def acquire_seats(self, call: RedirectingCall) -> Flow[None]:
+    def acquire_seats(self, call: ReroutingCall) -> Flow[None]:
         """Request seats from ``call.session``, and switch the lease to them. Raises PalError."""
         record = self.record
         target = call.session
@@ -322,7 +322,7 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
                 # Deduct the time spent probing the new servers.
                 remaining_s = started_at + limits.timeout_s - monotonic()
                 limits = replace(limits, timeout_s=max(MIN_POLL_INTERVAL_S, remaining_s))
-            call = RedirectingCall(target, self._config_loader, limits, self.record)
+            call = ReroutingCall(target, self._config_loader, limits, self.record)
             yield from call.run(self.acquire_seats)
         except PalError as error:
             return error
@@ -400,11 +400,11 @@ class BorrowExpiryHandler(_ServerSeatSwitcher):
         trial cannot replace a borrowed seat that is still valid.
         """
         context = self.lease_context
-        call = RedirectingCall(context.session, context.config_loader, limits, self.record)
+        call = ReroutingCall(context.session, context.config_loader, limits, self.record)
         yield from call.run(self._request_seats)
         return None
 
-    def _request_seats(self, call: RedirectingCall) -> Flow[None]:
+    def _request_seats(self, call: ReroutingCall) -> Flow[None]:
         """Convert the borrowed seat to a regular one, or check out a new seat after a redirect."""
         from palclient.client.sources.borrowed.operations import end_borrow_flow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from palclient import logs
-from palclient.client.redirects import reload_access_key
+from palclient.client.rerouting import reload_access_key
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.borrowed.files import BorrowedSeatStore

@@ -28,7 +28,7 @@ from pathlib import Path
 from palclient import logs
 from palclient.client import wall_clock
 from palclient.client.arguments import new_checkout_id
-from palclient.client.redirects import RedirectingCall
+from palclient.client.rerouting import ReroutingCall
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.borrowed import offline_use
 from palclient.client.sources.borrowed.conversion import BorrowToLeaseConverter
@@ -74,7 +74,7 @@ STAYS_BORROWED_ADVICE = "The seat stays borrowed; try again later."
 
 
 def borrow_flow(
-    call: RedirectingCall,
+    call: ReroutingCall,
     checkout: CheckoutRequest,
     policy: RetryPolicy,
     for_s: float,
@@ -106,7 +106,7 @@ def borrow_flow(
         return (yield from _borrow_new_seat(sender, request, record, operation_lock))
 
 
-def _create_sender(call: RedirectingCall, policy: RetryPolicy) -> BorrowRequestSender:
+def _create_sender(call: ReroutingCall, policy: RetryPolicy) -> BorrowRequestSender:
     return BorrowRequestSender(call.session, policy, call.limits.timeout_s, call.on_no_response)
 
 
@@ -349,15 +349,13 @@ def _find_lease_using(
     return None
 
 
-def return_lease_flow(
-    call: RedirectingCall, record: LeaseRecord, policy: RetryPolicy
-) -> Flow[None]:
+def return_lease_flow(call: ReroutingCall, record: LeaseRecord, policy: RetryPolicy) -> Flow[None]:
     """Convert a lease's borrowed seat back to a regular one. Raises PalError."""
     return _convert_to_regular_seat(_create_sender(call, policy), record)
 
 
 def end_borrow_flow(
-    call: RedirectingCall, record: LeaseRecord, policy: RetryPolicy, checkout_flow: Flow[object]
+    call: ReroutingCall, record: LeaseRecord, policy: RetryPolicy, checkout_flow: Flow[object]
 ) -> Flow[None]:
     """Move a lease from its expiring borrowed seat to a normal checkout. Raises PalError.
 
@@ -427,9 +425,7 @@ def _make_cannot_return_error(path: Path, owner_mismatch: str = "") -> ConfigErr
     )
 
 
-def return_unused(
-    call: RedirectingCall, store: BorrowedSeatStore, policy: RetryPolicy
-) -> Flow[None]:
+def return_unused(call: ReroutingCall, store: BorrowedSeatStore, policy: RetryPolicy) -> Flow[None]:
     """Return a borrowed seat that none of this client's leases is using, and delete its files.
 
     Raises ConfigError if another process is using it, and TriadUnavailable if no master responds.

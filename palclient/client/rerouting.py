@@ -1,6 +1,6 @@
 """Switch to newly configured servers when the current ones fail.
 
-`RedirectingCall` does this for an operation that is about to fail, such as a checkout.
+`ReroutingCall` does this for an operation that is about to fail, such as a checkout.
 `ConfigMonitor` does it for leases that cannot get a seat. Both reload the configuration. If it has
 changed, `probe_redirect` requests the cluster ID from the newly configured master:
 
@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from copy import copy
-from functools import partial
 from math import inf
 from typing import NamedTuple, TypeVar
 
@@ -25,11 +24,11 @@ from palclient import logs
 from palclient.client.arguments import new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.error_hints import add_error_hints, describe_redirect
-from palclient.client.connection.route import ClusterProbe, LicenseServerRoute, RouteKey
+from palclient.client.connection.route import ClusterProbe, LicenseServerRoute
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
-from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout, sleep
-from palclient.core.flow import FailureKind, Flow, FlowStep
+from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout
+from palclient.core.flow import Flow
 from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
@@ -39,7 +38,6 @@ from palclient.errors import (
     ConfigError,
     PalError,
     ProtocolError,
-    SeatsTaken,
     TriadUnavailable,
 )
 from palclient.events import Waiting
@@ -50,12 +48,7 @@ Result = TypeVar("Result")
 
 # How often the configuration is reloaded while a lease cannot get a seat.
 CONFIG_POLL_INTERVAL_S = 4.0
-FOREGROUND_CONFIG_POLL_INTERVAL_S = 1.0  # Shorter, because a caller is blocked.
 CONFIG_READ_TIMEOUT_S = 1.0
-# How long the renewal thread waits for a response from newly configured servers.
-REQUEST_TIMEOUT_S = 5.0
-# A timeout of 0 means one attempt per server, without retries.
-TRY_EACH_SERVER_ONCE = 0.0
 # How long a reclaim waits to read a file that may contain a new access key.
 KEY_RELOAD_TIMEOUT_S = 0.1
 # How long a checkout that is about to join a queue waits for newly configured servers.
@@ -194,7 +187,7 @@ def _probe_cluster_id(route: LicenseServerRoute, timeout_s: float, since: float)
     return probe.cluster
 
 
-def _get_redirect_probe(current: LicenseServerRoute, loader: ConfigLoader) -> ClusterProbe | None:
+def get_redirect_probe(current: LicenseServerRoute, loader: ConfigLoader) -> ClusterProbe | None:
     """Return the latest probe of the configured servers, if they could replace the current ones."""
     route = loader.configured_route
     if route is None or route.key == current.key:
@@ -256,7 +249,7 @@ def transfer_seats(transfer: SeatTransfer, timeout_s: float, *, queue: bool = Fa
         get_lease_context(record).config_loader.commit_route(old_route, target.route)
 
 
-class RedirectingCall:
+class ReroutingCall:
     """Runs an operation such as a checkout, and retries it if the configuration has changed.
 
     Attributes:
@@ -341,7 +334,7 @@ class RedirectingCall:
         found_other_cluster = found_other_servers and session.list_clusters() != {target.cluster}
         return not found_other_cluster, monotonic()
 
-    def run(self, attempt: Callable[[RedirectingCall], Flow[Result]]) -> Flow[Result]:
+    def run(self, attempt: Callable[[ReroutingCall], Flow[Result]]) -> Flow[Result]:
         """Run ``attempt`` and return its result.
 
         If the servers fail or deny the request, reload the configuration. If it has changed and
@@ -422,7 +415,7 @@ class RedirectingCall:
         new_route = loader.configured_route
         # The last availability check of any newly configured servers. It is irrelevant if this
         # operation is restricted to one cluster.
-        probe = _get_redirect_probe(old_route, loader) if self.cluster_filter is None else None
+        probe = get_redirect_probe(old_route, loader) if self.cluster_filter is None else None
         failed_route = old_route
         detail = None
         if probe is not None and probe.error is None:
@@ -443,228 +436,3 @@ class RedirectingCall:
         yield from add_error_hints(error, failed_route, loader)
         error.advice = f"{advice}{error.advice}"
         return error
-
-
-class ConfigMonitor:
-    """Polls the configuration while a session's servers fail, and moves leases to new servers.
-
-    It runs on the session's renewal thread while a lease cannot get a seat or a request gets no
-    response. For a lease, it reloads the configuration that the lease was checked out with. A
-    background request such as a check-in may have no lease; it then reloads ``config_loader``, the
-    configuration that the session used most recently.
-    """
-
-    def __init__(self, session: ClusterSession) -> None:
-        """Create an idle monitor, which watches for new server addresses once it is started."""
-        self.config_loader: ConfigLoader | None = None
-        self._session = session
-        # Loaders to reload promptly, because a request that uses them is getting no response.
-        self._loaders_to_reload: set[ConfigLoader] = set()
-        # Wakes the polling loop; None while it is not running.
-        self._wake: Callable[[], None] | None = None
-        # The leases that needed a seat at the last poll, and their pending requests to the new
-        # servers, by lease ID.
-        self._waiting_leases: list[LeaseRecord] = []
-        self._transfers: dict[str, SeatTransfer] = {}
-        # The settings last rejected for disabling TLS, so that the warning is logged only once.
-        self._logged_downgrade: RouteKey | None = None
-
-    def start(self, urgent_loader: ConfigLoader | None = None) -> None:
-        """Start the background polling loop, or wake it if it is running. Does not block.
-
-        If a caller is waiting for a response, pass its configuration as ``urgent_loader``. It is
-        then reloaded within about a second, instead of at the normal interval.
-        """
-        session = self._session
-        with session.pool.lock:
-            if urgent_loader is not None:
-                self._loaders_to_reload.add(urgent_loader)
-            wake = self._wake
-            if wake is None:
-                # A placeholder, so that no other thread starts a second loop.
-                self._wake = lambda: None
-        if wake is not None:
-            wake()
-        elif task := session.submit(self._run()):
-            with session.pool.lock:
-                if self._wake is not None:  # Otherwise the loop has already exited.
-                    self._wake = task.wake
-
-    @property
-    def _is_polling(self) -> bool:
-        return self._wake is not None
-
-    def on_background_timeout(self) -> bool:
-        """Start polling the configuration, because a background request got no response.
-
-        This is the ``on_no_response`` callback for requests such as renewals and check-ins. It
-        always returns False, which tells the request to keep trying.
-        """
-        loader = self.config_loader
-        # A fixed configuration does not come from files, so reloading cannot change it.
-        if loader is not None and not loader.is_fixed and not self._is_polling:
-            configured = loader.configured_route
-            lists_other_servers = configured is not None and configured is not self._session.route
-            # No reload is needed if the client's new checkouts already go to those servers.
-            has_switched = lists_other_servers and configured is loader.active_route
-            if not has_switched:
-                self.start(loader)
-        return False
-
-    def _run(self) -> Flow[None]:
-        """Poll the configuration for new server addresses while any lease or request needs them."""
-        try:
-            yield FlowStep()  # A no-op: the scheduler primes each task to its first yield.
-            while leases_by_loader := self._prepare_next_poll():
-                started_at = monotonic()
-                interval_s = yield from self._poll(leases_by_loader, started_at)
-                yield from self._wait_for_next_poll(started_at, interval_s)
-        finally:
-            # Cancel any unfinished moves to new servers, and mark the loop as stopped.
-            for record in self._waiting_leases:
-                self._close_transfer(record)
-            with self._session.pool.lock:
-                self._wake = None
-                self._logged_downgrade = None
-
-    def _poll(
-        self, leases_by_loader: dict[ConfigLoader, list[LeaseRecord]], started_at: float
-    ) -> Flow[float]:
-        """Reload each configuration, redirect its leases, and return the next polling interval."""
-        # With a short TTL, poll about six times before a lease can expire.
-        ttl_s = self._session.leases.ttl_s or inf
-        interval_s = min(CONFIG_POLL_INTERVAL_S, max(MIN_POLL_INTERVAL_S, ttl_s / 6))
-        for loader, records in leases_by_loader.items():
-            max_delay_s = yield from self._reload_and_redirect(loader, records, started_at)
-            interval_s = min(interval_s, max_delay_s)
-        return interval_s
-
-    def _wait_for_next_poll(self, started_at: float, interval_s: float) -> Flow[None]:
-        """Sleep until the next poll is due, or wake early if a caller is waiting for a reload."""
-        # Always sleep for a minimum time, to limit the polling rate.
-        min_interval_s = min(interval_s, FOREGROUND_CONFIG_POLL_INTERVAL_S)
-        now = yield from sleep(started_at, started_at + min_interval_s)
-        next_poll_at = started_at + interval_s
-        while now < next_poll_at and not self._loaders_to_reload:
-            wakeup = yield FlowStep(wake_at=next_poll_at)
-            now = wakeup.now
-
-    def _prepare_next_poll(self) -> dict[ConfigLoader, list[LeaseRecord]]:
-        """Update the list of leases that need a seat, and return them grouped by config loader.
-
-        Also consumes the pending reload requests; their loaders are included even if they have no
-        leases. An empty result means that polling can stop.
-        """
-        leases = self._session.leases
-        # A lease that has recovered no longer needs to be transferred to new servers.
-        for record in self._waiting_leases:
-            if not leases.needs_seat(record):
-                self._close_transfer(record)
-        groups: dict[ConfigLoader, list[LeaseRecord]]
-        with leases.lock:
-            groups = {loader: [] for loader in self._loaders_to_reload}
-            self._loaders_to_reload.clear()
-        candidates = leases.list_needing_seat()
-        route = self._session.route
-        # Skip leases whose servers cannot be changed by reloading the configuration.
-        self._waiting_leases = [
-            record
-            for record in candidates
-            if record.context and get_lease_context(record).config_loader.may_redirect_from(route)
-        ]
-        for record in self._waiting_leases:
-            groups.setdefault(get_lease_context(record).config_loader, []).append(record)
-        return groups
-
-    def _close_transfer(self, record: LeaseRecord, error: PalError | None = None) -> None:
-        """Close a lease's pending transfer, if any, and set or clear its redirect error."""
-        get_lease_context(record).redirect_error = error
-        if (transfer := self._transfers.pop(record.id, None)) is not None:
-            transfer.close()
-
-    def _reload_and_redirect(
-        self, loader: ConfigLoader, records: list[LeaseRecord], since: float
-    ) -> Flow[float]:
-        """Reload a configuration, and move its leases if it now lists other servers that respond.
-
-        Servers that have failed an availability check (probe) after the monotonic time ``since``
-        are not checked again. Returns the maximum delay before the next poll, in seconds.
-        """
-        session = self._session
-        yield from loader.reload_flow(CONFIG_READ_TIMEOUT_S)
-        new_servers = loader.configured_route
-        action = decide_redirect(session.route, new_servers, RedirectTrigger.FAILURE)
-        # Warn once if the new settings are being ignored because they would disable TLS.
-        is_downgrade = action is RedirectAction.REFUSE_DOWNGRADE
-        if is_downgrade and records and new_servers and new_servers.key != self._logged_downgrade:
-            self._logged_downgrade = new_servers.key
-            logs.write("warning", "%s", describe_redirect(session.route, loader).strip())
-        # Keep the first probe short, because a checkout may be waiting for its result.
-        was_probed = new_servers and new_servers.last_probe
-        timeout_s = REQUEST_TIMEOUT_S if was_probed else TRY_EACH_SERVER_ONCE
-        target = yield from probe_redirect(session, loader, timeout_s, since)
-        found_other_servers = target.session is not session
-        if found_other_servers:
-            return (yield from self._move_leases(target, records))
-        # There are no new servers to move to. Cancel any pending moves, and record why.
-        probe = _get_redirect_probe(session.route, loader)
-        for record in records:
-            self._close_transfer(record, probe.error if probe else None)
-        return inf
-
-    def _move_leases(self, target: RedirectTarget, records: list[LeaseRecord]) -> Flow[float]:
-        """Move leases to the ``target`` servers, requesting new seats where necessary.
-
-        A queued lease loses its position unless it retries in time. Returns the number of seconds
-        until the next retry is due, or infinity if no lease is queued.
-        """
-        retry_after_s = inf
-        errors: dict[object, PalError] = {}
-        for record in filter(self._session.leases.needs_seat, records):
-            request_key = (record.grant.feature, record.version, record.count, record.holder)
-            if target.granted_seat_of(record):
-                # The new addresses lead to the same cluster, so the lease keeps its seat.
-                get_lease_context(record).move_to_session(record, target.session)
-            elif request_key in errors and not record.joins_queue:
-                # Reuse the error of an identical request, to avoid flooding a full server.
-                get_lease_context(record).redirect_error = errors[request_key]
-            elif record.reacquire:
-                error = yield from self._try_transfer(record, target.session)
-                if error is None:
-                    continue
-                errors[request_key] = error
-                if isinstance(error, SeatsTaken) and record.joins_queue:
-                    delay_s = max(MIN_POLL_INTERVAL_S, error.retry_after_s or inf)
-                    retry_after_s = min(retry_after_s, delay_s)
-                # A denial affects only one feature, but an outage affects all remaining leases.
-                if _is_no_response(error):
-                    break
-        return retry_after_s
-
-    def _try_transfer(self, record: LeaseRecord, target: ClusterSession) -> Flow[PalError | None]:
-        """Try to move a lease to a seat on the ``target`` servers, and return the error, if any."""
-        context = get_lease_context(record)
-        transfer = self._transfers.get(record.id)
-        if transfer is None or transfer.target is not target:
-            self._close_transfer(record, context.redirect_error)
-            is_needed = partial(self._session.leases.needs_seat, record)
-            transfer = self._transfers[record.id] = SeatTransfer(record, target, is_needed)
-        try:
-            should_queue = record.joins_queue and not record.is_valid(monotonic())
-            yield from transfer_seats(transfer, REQUEST_TIMEOUT_S, queue=should_queue)
-        except PalError as error:
-            if type(context.redirect_error) is not type(error):  # Do not log repeated failures.
-                message = describe_redirect(self._session.route, context.config_loader, error)
-                logs.write("warning", "%s", message.strip())
-            # Store a copy without the traceback, which would keep this frame alive.
-            context.redirect_error = stored_error = copy(error)
-            return stored_error
-        self._close_transfer(record)
-        return None
-
-
-def _is_no_response(error: PalError) -> bool:
-    """Return whether an error means that no master responded, not even with a bad signature."""
-    if not isinstance(error, TriadUnavailable):
-        return False
-    return all(probe.outcome != FailureKind.NOT_SIGNED.value for probe in error.probes)
