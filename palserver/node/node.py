@@ -291,6 +291,13 @@ class LicenseServerNode:
             self._record_usage((), add_denial_cause(deny(call.request, rejection)).usage_events)
         return rejection
 
+    def record_contact(self, call: ClientCall, headers: Headers) -> None:
+        """Record a request as evidence that clients can reach this server. Triad only."""
+
+    def is_awaiting_contact(self) -> bool:
+        """Whether this server needs a new connection as evidence that clients can reach it."""
+        return False
+
     def common_response_fields(self) -> dict[str, object]:
         """Return the fields that every response includes."""
         view = self.store.view()

@@ -37,6 +37,7 @@ from palserver.triad.monitoring.alerts import describe_missing_server
 from palserver.triad.prefix import EtcdPrefixResolver
 from palserver.triad.replication.migration import migrate_to_triad, open_local_copy
 from palserver.triad.store import EtcdStore
+from palserver.wire.codec import Headers
 
 FINAL_BACKUP_TIMEOUT_S = 1.0
 """The timeout for the history backup at shutdown. It is short because it delays the handover."""
@@ -177,6 +178,21 @@ class TriadNode(LicenseServerNode):
             self.store.on_master_search(call)
         return super().handle_call(call)
 
+    def record_contact(self, call: ClientCall, headers: Headers) -> None:
+        """Record that a client can reach this server, unless its access key is invalid."""
+        if self.guard.is_authorized(call.request, headers):
+            self.store.record_contact(call)
+
+    def is_awaiting_contact(self) -> bool:
+        """Whether this server has stepped aside, and would return if a client connected to it."""
+        return self.store.handover.is_awaiting_contact(clock.elapsed_s())
+
+    async def tick(self) -> None:
+        """Do periodic maintenance, and report the clients that cannot reach the master."""
+        polls = () if self.suspension_reason else self._long_polls.requests.values()
+        self.store.report_stranded_clients(polls)
+        await super().tick()
+
     def held_checkouts(self) -> Iterable[SeatRecord]:
         """Return one seat record per active checkout. A standby uses its replica."""
         return super().held_checkouts() if self.master else self.store.held_checkouts()
@@ -225,6 +241,9 @@ class TriadNode(LicenseServerNode):
         elif self._last_master_name:
             detail += f" in place of {self._last_master_name}"
         detail += f" (term {term.number})."
+        previous = self.store.cluster.other_candidate
+        if previous and previous.stepped_aside_term:
+            detail += f" {previous.name} stepped aside because clients could not reach it."
         for server in self.store.cluster.missing_servers:
             name = self.server_names.get(server, server)
             detail += " " + describe_missing_server(server, name, self.store.prober)

@@ -9,19 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Reversible, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
 from palclient.errors import ConfigError
 from palserver import clock
 from palserver.model.alerts import Alert
+from palserver.model.long_poll import LongPollRequest
 from palserver.model.requests import ClientCall
 from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import ClusterView, MasterTerm, StoreError
 from palserver.triad.election.elector import MasterElector
+from palserver.triad.election.handover import HandoverPolicy, handover_warnings
 from palserver.triad.election.missing_servers import MissingServerProber
 from palserver.triad.election.readiness import (
     LICENSE_MISMATCH_WARNING,
@@ -32,6 +34,7 @@ from palserver.triad.election.readiness import (
 )
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import LIVE_PREFIX, EtcdSession
+from palserver.triad.election.stranded_clients import find_stranded_clients, identify_client
 from palserver.triad.etcd.background_loop import RepeatingTask
 from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
@@ -95,6 +98,7 @@ class EtcdStore:
         self.etcd = etcd
         self.session = EtcdSession(etcd)
         self.prober = MissingServerProber()
+        self.handover = HandoverPolicy()
         self.clock_exchange = PeerClockExchange(etcd, self.session)
         self.prefix_finder: EtcdPrefixResolver | None = None
         self.server_names: dict[str, str] = {}
@@ -195,6 +199,24 @@ class EtcdStore:
             self._rollback_detector.inspect_request(
                 call, self.cluster.lineage, is_master=self.is_master()
             )
+
+    def record_contact(self, call: ClientCall) -> None:
+        """Record a request as evidence that clients can reach this server."""
+        cache = self._replica.cache
+        if cache and (client := identify_client(call.request, cache.table)):
+            self.handover.record_contact(client, clock.elapsed_s())
+
+    def report_stranded_clients(self, polls: Reversible[LongPollRequest]) -> None:
+        """Tell the master which waiting clients cannot reach it, if this server could take over."""
+        cluster = self.cluster
+        cache = self._replica.cache
+        term = cluster.lineage.last_write.term
+        clients = []
+        is_successor = cluster.other_candidate and cluster.other_candidate.server == cluster.master
+        if cache and is_successor and self._can_take_over and self._can_elect:
+            clients = find_stranded_clients(polls, cache.table, term, clock.elapsed_s())
+        if self.handover.report_stranded(clients, term):
+            self.request_poll()
 
     def view(self) -> ClusterView:
         """Return the triad's status (master, quorum and alerts) as of the last successful poll.
@@ -308,6 +330,9 @@ class EtcdStore:
         cluster = await self.session.read_cluster_state(self.local)
         self.etcd_health.record_latency(clock.elapsed_s() - started_at)
         self.clock_exchange.update_offsets(started_at)
+        self.handover.update(
+            cluster, clock.elapsed_s(), is_master=self.is_master(), can_elect=self._can_elect
+        )
         local = self._build_local_info(cluster, local_write)
         self._lag_monitor.update(
             self._replica.lineage, cluster.lineage.last_write, self.etcd.timeout_s
@@ -327,14 +352,39 @@ class EtcdStore:
             lost_write = [local_write.term, local_write.writes]
         # The first election must wait for any server that has granted seats before.
         required_servers = [] if cluster.is_bootstrapped else sorted(self.prober.previous_masters)
+        handover = self.handover
+        has_table = self._replica.cache is not None and not lost_write
+        # This server cannot run for master before its probes end, so a failback must wait too.
+        has_probed = self.prober.has_probed and not self._was_quorum_lost
         return replace(
             cluster.local,
-            is_ready=self._replica.cache is not None and not lost_write,
-            has_vote=self.local_member.is_voting,
+            is_ready=has_table and not handover.stepped_aside_term,
+            has_vote=self.local_member.is_voting and has_probed,
+            stranded_clients=handover.stranded_clients,
+            stranded_term=handover.stranded_term,
+            stepped_aside_term=handover.stepped_aside_term,
             # These two field names are fixed by the wire format.
             brings=lost_write,
             awaits=required_servers,
         )
+
+    @property
+    def _has_table(self) -> bool:
+        """Whether this server had loaded the current seat table at the last poll."""
+        local = self.cluster.local
+        if local.stepped_aside_term:  # It publishes that it is not ready, whatever its table.
+            return self._replica.cache is not None and not local.has_lost_write
+        return local.is_ready
+
+    @property
+    def _can_elect(self) -> bool:
+        """Whether neither split-brain protection nor a full etcd would block an election."""
+        is_blocked = self.prober.standalone_tracker.servers or self.etcd_health.is_full
+        return self.prober.has_probed and not is_blocked
+
+    @property
+    def _was_quorum_lost(self) -> bool:
+        return clock.elapsed_s() > self._quorum_valid_until + QUORUM_LOSS_GRACE_S
 
     # --- Background tasks ---
 
@@ -346,8 +396,7 @@ class EtcdStore:
         """
         if not self.cluster.peers:
             return
-        was_quorum_lost = clock.elapsed_s() > self._quorum_valid_until + QUORUM_LOSS_GRACE_S
-        if was_quorum_lost:
+        if self._was_quorum_lost:
             await self._probe_loop.stop()  # Discard any probes that began during the outage.
             self.prober.has_probed = False
         self._quorum_valid_until = self._elector.lease_valid_until
@@ -398,10 +447,11 @@ class EtcdStore:
         self._publish_view()
 
     async def _check_local_member(self) -> None:
+        was_voting = self.local_member.is_voting
         await self.local_member.check(
             self.session.etcd_cluster_id, is_etcd_available=not self.etcd_health.last_error
         )
-        if self.local_member.is_voting != self.cluster.local.has_vote:
+        if self.local_member.is_voting != was_voting:
             self._publish_view()
         if self.local_member.is_voting:
             await asyncio.sleep(self._poll_interval_s)
@@ -424,7 +474,7 @@ class EtcdStore:
 
     def _on_replica_progress(self) -> None:
         """Poll early if catching up may let this server run for master or report itself ready."""
-        if self.cluster.master in {"", self.local.server} or not self.cluster.local.is_ready:
+        if self.cluster.master in {"", self.local.server} or not self._has_table:
             self.request_poll()
 
     # --- Status ---
@@ -489,6 +539,8 @@ class EtcdStore:
         """
         if not self.local_member.is_voting or self.cluster.is_master_member_down:
             return False
+        if self.cluster.local.stepped_aside_term:
+            return False
         return self.cluster.role is Role.TERTIARY or self._can_take_over
 
     @property
@@ -498,7 +550,7 @@ class EtcdStore:
         An election is a write, so it is impossible while etcd is out of space.
         """
         cluster = self.cluster
-        is_caught_up = cluster.local.is_ready and not self._lag_monitor.is_lagging
+        is_caught_up = self._has_table and not self._lag_monitor.is_lagging
         return is_caught_up and not cluster.needs_master_for_quorum and not self.etcd_health.is_full
 
     def _readiness_warnings(self) -> Iterator[str]:
@@ -513,7 +565,7 @@ class EtcdStore:
         cluster = self.cluster
         # The rest matters only on a server that could become master. The tertiary never does.
         if cluster.role is not Role.TERTIARY and cluster.peers and not cluster.has_foreign_table:
-            if self._lag_monitor.is_lagging and cluster.local.is_ready:
+            if self._lag_monitor.is_lagging and self._has_table:
                 yield REPLICA_LAG_WARNING
             if cluster.needs_master_for_quorum:
                 yield LICENSE_MISMATCH_WARNING
@@ -528,6 +580,7 @@ class EtcdStore:
         ]
         triad_warnings = list(cluster.mismatch_warnings())
         triad_warnings += membership_alerts(cluster, self.server_names, self.prober, wall_s)
+        triad_warnings += handover_warnings(cluster)
         triad_warnings += self._readiness_warnings()
         triad_warnings += self._rollback_detector.warnings()
         if self.session.has_duplicate_server:

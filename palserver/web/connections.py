@@ -16,7 +16,7 @@ from uvicorn.server import ServerState
 from palserver.model.timing import NEVER
 from palserver.node.node import LicenseServerNode
 from palserver.web.handshakes import TimedSSLObject
-from palserver.web.protocol import encode_rejection
+from palserver.web.protocol import NEW_CONNECTION_KEY, encode_rejection
 from palserver.wire import codec
 
 MAX_HEADER_BYTES = 16 * 1024
@@ -100,6 +100,7 @@ class ClientConnection(HttpToolsProtocol):
         self._header_bytes = 0
         self._headers_to_reparse = b""  # Set when an Upgrade header has been stripped.
         self._is_receiving = False
+        self._has_license_request = False
         self.is_waiting_for_server = True  # While True, it is not closed for being idle.
         self.deadline = NEVER
         self.tls: TimedSSLObject | None = None
@@ -166,6 +167,9 @@ class ClientConnection(HttpToolsProtocol):
             # Java clients offer an HTTP/2 upgrade, which would make httptools skip the body.
             self._headers_to_reparse = self._serialize_headers_without_upgrade()
             return
+        if not self._has_license_request and self.url.startswith(LICENSE_API_PATHS):
+            self._has_license_request = True
+            self.scope[NEW_CONNECTION_KEY] = True  # type: ignore[literal-required]
         super().on_headers_complete()
         # If TLS is configured, track the clients that still use plain HTTP, to warn about them.
         if self._manager.node.files.tls and not self.tls and self.url.startswith(LICENSE_API_PATHS):

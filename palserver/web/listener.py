@@ -171,6 +171,8 @@ class WebServer:
 
     def try_keep_alive(self, connection: ClientConnection) -> bool:
         """Record a request, and return whether its connection may stay open after the response."""
+        if self.node.is_awaiting_contact():
+            return False  # A proxy that pools its connections might never open a new one.
         now = time.monotonic()
         if connection in self._keepalive:
             self._keepalive.move_to_end(connection)

@@ -12,7 +12,7 @@ from starlette.types import Receive, Scope, Send
 
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.problems import ApiResponse, problem_response
-from palserver.model.requests import ClientCall, Renew, Return, Status, Usage
+from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status, Usage
 from palserver.node.master import ResponseFuture
 from palserver.node.node import LicenseServerNode
 from palserver.web.body_io import read_body, send_response
@@ -29,6 +29,16 @@ OVERLOADED = problem_response(
 REPEAT_RENEWAL_WINDOW_S = 1.0
 """A lease renewed this recently is not at risk, so renewing it again gets a lower priority."""
 
+NEW_CONNECTION_KEY = "palserver.new_connection"
+"""Marks the ASGI scope of a connection's first license request.
+
+Later requests do not show that clients can connect, since an established connection outlives a new
+firewall rule or an expired certificate.
+"""
+
+SLOW_CHECKOUT_S = 1.0
+"""After this long, a standby reports the waiting client as unable to reach the master."""
+
 
 class LicenseApiEndpoint:
     """The license API's ASGI endpoint. The codec does the routing, so 404 and 405 are JSON too."""
@@ -39,7 +49,7 @@ class LicenseApiEndpoint:
         self._recently_renewed: set[str] = set()
         self._window_started_at = 0.0
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: C901 - a hot path
         """Handle a request, and charge its processing time, excluding waits, to the client."""
         node = self._node
         method = scope["method"]
@@ -59,13 +69,16 @@ class LicenseApiEndpoint:
                 method=method, path=path, headers=headers, body=body, address=address
             )
             priority = self._prioritize(call, started_at)
+            if NEW_CONNECTION_KEY in scope:
+                node.record_contact(call, headers)
         except codec.Refused as error:
             call = encode_rejection(node, error)
             priority = Priority.REPORT
         except ClientDisconnect:
             return
         bucket = self._scheduler.fair_queue.get_bucket(priority, address)
-        cost_s = perf_counter() - started_at
+        queued_at = perf_counter()
+        cost_s = queued_at - started_at
         is_admitted = await self._scheduler.wait_for_admission(bucket)
         started_at = perf_counter()
         if isinstance(call, codec.Reply):
@@ -81,11 +94,21 @@ class LicenseApiEndpoint:
                     return
                 started_at = perf_counter()
             response = encode_outcome(node, future.result())
+        if not is_admitted or started_at > queued_at + SLOW_CHECKOUT_S:
+            self._record_delayed_request(call, headers)
         if node.guard.signer:
             response = node.guard.signer.sign((method, path, body), headers, response)
         if is_admitted:
             bucket.record_cost(cost_s + perf_counter() - started_at)
         await send_response(send, response)
+
+    def _record_delayed_request(
+        self, call: ClientCall | codec.Reply, headers: codec.Headers
+    ) -> None:
+        """Keep a master that is merely overloaded from appearing unreachable."""
+        is_master = self._node.master is not None
+        if is_master and isinstance(call, ClientCall) and isinstance(call.request, Checkout):
+            self._node.record_contact(call, headers)
 
     def _prioritize(self, call: ClientCall, now: float) -> Priority:
         """Choose a request's scheduling priority, which also decides if it is shed under load."""

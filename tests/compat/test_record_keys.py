@@ -72,7 +72,7 @@ OBJECT_KEYS = {
     # Values in etcd
     PublishedServerInfo: (
         "server name servers alphabetical primary_is_master digests served_digests history"
-        " is_ready has_vote brings awaits"
+        " is_ready has_vote brings awaits stranded_clients stranded_term stepped_aside_term"
     ),
     lineage.SeatTableMetadata: (
         "schema cluster founded_s history forgotten servers repaired_s merged_s masters"

@@ -1,10 +1,12 @@
 """Master election and split-brain protection. The safety argument is in `palserver.triad`.
 
 Modules:
-    elector          when to run for master, and when to step down
-    session          the etcd lease, the master key, and when a takeover is safe
-    roster           the cluster state: running servers, roles and quorum
-    readiness        when a server may report ``standby``
-    missing_servers  HTTP probes of servers that are not registered in etcd
-    split_brain      blocking elections while one of the servers runs standalone
+    elector           when to run for master, and when to step down
+    session           the etcd lease, the master key, and when a takeover is safe
+    roster            the cluster state: running servers, roles and quorum
+    readiness         when a server may report ``standby``
+    handover          when a master that clients cannot reach steps aside
+    stranded_clients  how a standby recognizes those clients
+    missing_servers   HTTP probes of servers that are not registered in etcd
+    split_brain       blocking elections while one of the servers runs standalone
 """

@@ -23,8 +23,8 @@ from palserver.triad.etcd.health import EtcdHealthMonitor
 from palserver.triad.replication.lineage import SeatTableLineage
 from palserver.triad.replication.replica import SeatTableReplica
 
-PRIMARY_HEAD_START_S = 3.0
-"""How long the secondary waits before running for master, so that the primary can win."""
+HEAD_START_S = 3.0
+"""How long a candidate waits before running for master, so that the preferred one can win."""
 
 BOOTSTRAP_DELAY_S = 5.0
 """How long a new triad's first election waits for the third server.
@@ -167,16 +167,16 @@ class MasterElector:
     def _must_release_key(self) -> bool:
         """Whether this server must release the master key (the leader lock), if it holds it.
 
-        That is the case if it is no longer eligible, or if the license prefers the primary server
-        as master and the primary is ready to take over.
+        That is the case if it is no longer eligible, if clients cannot reach it, or if the license
+        prefers the primary server as master and the primary is ready to take over.
         """
         cluster = self.cluster
         if not cluster.may_hold_master_key:
             return True
-        # Postpone the failback while etcd has lost data or is full. A full etcd cannot record an
+        # Postpone the handover while etcd has lost data or is full. A full etcd cannot record an
         # election, so there would be no master to renew the held seats.
         return (
-            cluster.should_fail_back
+            (cluster.should_fail_back or cluster.is_stepping_aside)
             and not cluster.is_etcd_missing_data
             and not self.etcd_health.is_full
         )
@@ -220,7 +220,7 @@ class MasterElector:
             return False
         if not cluster.is_bootstrapped and not self._may_bootstrap(now - self._eligible_since):
             return False
-        if self._should_wait_for_primary(now):
+        if self._prefers_other_candidate() and now < self._eligible_since + HEAD_START_S:
             return False
         # A lagging replica is missing recent grants, and would grant those seats again.
         return self.replica.cache is not None and self.replica.lineage.last_write == last_write
@@ -239,13 +239,15 @@ class MasterElector:
         )
         return was_last_master or now >= self._repair_needed_since + self.session.lease_ttl_s
 
-    def _should_wait_for_primary(self, now: float) -> bool:
-        """Whether this server is the secondary and is still giving the primary a head start."""
+    def _prefers_other_candidate(self) -> bool:
+        """Whether the other candidate gets a head start: it is primary, or this one is aside."""
         cluster = self.cluster
-        if cluster.role is not Role.SECONDARY or self.session.holds_master_key:
+        if self.session.holds_master_key:
             return False
+        if cluster.local.stepped_aside_term:
+            return cluster.other_candidate is not None
         primary_may_run = cluster.is_primary_ready or not cluster.is_bootstrapped
-        return primary_may_run and now < self._eligible_since + PRIMARY_HEAD_START_S
+        return cluster.role is Role.SECONDARY and primary_may_run
 
     def _may_bootstrap(self, waited_s: float) -> bool:
         """Whether a new triad may elect its first master and start with an empty seat table.

@@ -31,13 +31,18 @@ class PublishedServerInfo:
             compatibility, they cover only the license lines that release 0.3.0 served.
         served_digests: The same hashes over all served lines. Empty in releases up to 0.3.0.
         history: The ID of its usage history file.
-        is_ready: Whether it has loaded the current seat table.
-        has_vote: Whether its etcd member is voting. Assumed for releases up to 0.5.0, which omit
-            it.
+        is_ready: Whether it has loaded the current seat table, and has not stepped aside.
+        has_vote: Whether its etcd member is voting, and it has probed its peers. A failback waits
+            for this. Assumed for releases up to 0.5.0, which omit it.
         brings: The ``[term, write number]`` of its local copy's last write if etcd has lost that
             write, and otherwise empty. No server grants seats until etcd has been repaired.
         awaits: The IDs of servers that must join before the first election because they have
             granted seats before, for example standalone. Empty after that election.
+        stranded_clients: The clients that wait at this standby because they cannot reach the
+            master. Empty unless it could take over.
+        stranded_term: That master's term, or 0 if no clients are stranded.
+        stepped_aside_term: The term in which it stepped aside because clients could not reach it,
+            or 0 once it has returned.
     """
 
     server: str
@@ -52,6 +57,9 @@ class PublishedServerInfo:
     has_vote: bool = True
     brings: list[int] = field(default_factory=list)
     awaits: list[str] = field(default_factory=list)
+    stranded_clients: list[str] = field(default_factory=list)
+    stranded_term: int = 0
+    stepped_aside_term: int = 0
 
     @property
     def has_lost_write(self) -> bool:
@@ -158,6 +166,19 @@ class ClusterState:
     def role(self) -> Role:
         """The role of this server."""
         return list(Role)[self.role_order.index(self.local.server)]
+
+    @property
+    def other_candidate(self) -> PublishedServerInfo | None:
+        """The secondary on the primary and vice versa, if it is a peer. None on the tertiary."""
+        candidates = self.role_order[:2]
+        if self.local.server not in candidates:
+            return None
+        return next((peer for peer in self.peers if peer.server in candidates), None)
+
+    @property
+    def is_stepping_aside(self) -> bool:
+        """Whether this server has stepped aside, and no master has been elected since."""
+        return 0 < self.local.stepped_aside_term == self.lineage.last_write.term
 
     @property
     def has_foreign_table(self) -> bool:

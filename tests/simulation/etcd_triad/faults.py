@@ -96,6 +96,14 @@ def crowd(history, rolls):
     return _lasting
 
 
+def block_license_port(history, rolls):
+    """Make a server unreachable for all clients, or for one, while it still reaches etcd."""
+    server = _victim(history, rolls[0])
+    clients = history.clients if rolls[1] < 0.7 else [_pick(history.clients, rolls[2])]
+    server.connected_clients -= {client.name for client in clients}
+    return history._cut_links({(client.name, server.name) for client in clients})
+
+
 # --- between a server and etcd ---
 
 
@@ -194,6 +202,7 @@ FAULTS = {
         )
     },
     "crowd": crowd,
+    "block_license_port": block_license_port,
     "freeze": partial(pause, sleeps=False),
     "suspend": partial(pause, sleeps=True),
     "unanswered": partial(_mark, "unanswered"),

@@ -33,7 +33,11 @@ GROWN_S = 7.0
 
 def play(seed, profile, *, keeps_trace=False, kept=WHOLE):
     """Run one history. ``kept`` leaves out faults and clients."""
-    with prepared(seed, profile, keeps_trace=keeps_trace, kept=kept) as history:
+    with (
+        prepared(seed, profile, keeps_trace=keeps_trace, kept=kept) as history,
+        # Short enough for a server that steps aside to return within the history.
+        patch("palserver.triad.election.handover.MIN_RETURN_DELAY_S", 2.0),
+    ):
         history.run()
         return outcome_of(seed, history)
 

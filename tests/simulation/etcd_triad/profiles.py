@@ -40,7 +40,8 @@ def _each(*names, **weights):
 
 # After a restore the only copy of a grant may be on one server. So that none is lost, as the guide
 # demands, all servers must then be there.
-_ALL_BUT_RESTORE = _each(*[name for name in FAULTS if name not in {"restore", "crowd"}])
+_SEPARATE_FAULTS = {"restore", "crowd", "block_license_port"}
+_ALL_BUT_RESTORE = _each(*[name for name in FAULTS if name not in _SEPARATE_FAULTS])
 _FAILOVERS = _each("kill", "stop", "cut_off", "freeze")
 
 PROFILES = {
@@ -75,6 +76,12 @@ PROFILES = {
         TriadProfile(
             name="restores",
             kinds=_each("gaps", "compact", "unanswered", "stop_members", restore=3),
+            faults=4,
+        ),
+        TriadProfile(
+            name="unreachable masters",
+            kinds=_FAILOVERS | _each("fill", "late_writes", "revoke_early", block_license_port=12),
+            fault_s=(4.0, 12.0),
             faults=4,
         ),
         TriadProfile(name="rereads", kinds=_FAILOVERS | {"reread": 5}),

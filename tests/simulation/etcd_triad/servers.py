@@ -36,6 +36,7 @@ class VirtualServer:
         node: The product's `LicenseServerNode`, while the process exists.
         skew_s: By how much its date is wrong.
         on_term: Called when it begins to serve a term.
+        connected_clients: The names of the clients that have a keep-alive connection to it.
     """
 
     disk = SimpleNamespace(has_lost_records=False)
@@ -57,6 +58,7 @@ class VirtualServer:
         self.peers, self.skew_s = (), 0.0
         self.after_turn = self.on_term = lambda *_: None
         self.overtaken = set()
+        self.connected_clients = set()
         self._open, self._gone, self._asked = {}, set(), {}
         self._is_stopping = False
 
@@ -159,6 +161,7 @@ class VirtualServer:
             return
         self.world.record(self.name, how)
         node, self.node = self.node, None
+        self.connected_clients.clear()
         waiting, self._open = self._open, {}
         for reply, _ in waiting.values():
             reply(RESET, b"")
@@ -198,6 +201,8 @@ class VirtualServer:
     async def _look_at(self, line, _port):
         await asyncio.sleep(0.01)
         other = next((each for each in self.peers if each.port == line.port), None)
+        if other and self.world.is_cut(self.name, other.name):
+            await asyncio.Event().wait()  # The packets are dropped, so the probe times out.
         if other is None or not other.is_up:
             raise OSError("no answer")
         status = other.inspect(
@@ -214,13 +219,14 @@ class VirtualServer:
         self._open[token] = reply, [key, None]
         if isinstance(call.request, Checkout):
             self._asked[key] = call.request.id
-        self.loop.enter(self._call, token, call)
+        self.loop.enter(self._call, token, call, key[0])
         if key in self._gone:
             self.client_gone(key)
 
     def client_gone(self, key):
         """Drop the parked request of a connection that has closed, as the web server does."""
         self._gone.add(key)
+        self.connected_clients.discard(key[0])
         if self.node is not None:
             self.loop.enter(self._drop, key)
         elif key in self._asked:
@@ -239,8 +245,13 @@ class VirtualServer:
         for answer in parked:
             answer.cancel()
 
-    def _call(self, token, call):
+    def _call(self, token, call, client):
         if token in self._open:
+            if client not in self.connected_clients:
+                self.connected_clients.add(client)
+                self.node.record_contact(call, [])
+            if self.node.is_awaiting_contact():
+                self.connected_clients.discard(client)
             answer = self._open[token][1][1] = self.node.handle_call(call)
             answer.add_done_callback(partial(self._answer, token))
 

@@ -1,0 +1,292 @@
+"""A master that clients cannot reach steps aside, and harmless situations leave it alone.
+
+These tests run the real servers and client flows on a virtual clock, with the default TTL.
+"""
+
+from contextlib import ExitStack
+from dataclasses import replace
+from unittest.mock import patch
+
+import pytest
+
+from palclient.events import Lost
+from palclient.models import ServerName
+from tests.simulation.etcd_triad import stepping
+from tests.simulation.etcd_triad.profiles import PROFILES
+from tests.simulation.fake_triad.clients import VirtualClient
+from tests.simulation.fake_triad.history import FEATURE
+
+PROFILE = replace(PROFILES["one fault"], ttl_s=120.0, seats=50, clients=0)
+DEFAULT_TIMEOUT_S = 10.0
+
+
+class SimulatedTriad:
+    """A running triad whose primary is master, and a firewall between it and its clients."""
+
+    def __init__(self, history):
+        self.history = history
+        self.world = history.world
+        self.primary, self.secondary, self.tertiary = history.nodes
+        self.elected = []
+        self.events = []
+        for server in history.nodes:
+            server.uses_wire = True
+            server.on_term = self._record_election
+            server.after_turn = lambda *_: None
+
+    def _record_election(self, winner):
+        assert [server for server in self.history.nodes if server.may_serve] == [winner]
+        self.elected.append(winner.name)
+
+    @property
+    def lost_leases(self):
+        """The `Lost` events of all clients."""
+        return [event for event in self.events if isinstance(event, Lost)]
+
+    def add_client(self, *, servers=slice(None)):
+        """Start a client on a new machine. ``servers`` selects the entries of its SERVERNAME."""
+        history = self.history
+        servername = ServerName(endpoints=history.servername.endpoints[servers])
+        client = VirtualClient(
+            len(history.clients), self.world, history.nodes[servers], servername, history._clock()
+        )
+        client.on_event = lambda _, event: self.events.append(event)
+        history.clients.append(client)
+        return client
+
+    def block(self, server, *senders):
+        """Drop the senders' packets to a server's license port. Returns the undo function."""
+        server.connected_clients -= {sender.name for sender in senders}
+        return self.history._cut_links({(sender.name, server.name) for sender in senders})
+
+    def checkout(self, client, timeout_s=DEFAULT_TIMEOUT_S):
+        """Return whether the client gets a seat, which it then holds."""
+        errors = []
+        client.checkout(FEATURE, 1, timeout_s, 0.0, lambda _, error: errors.append(error))
+        stepping.run_until(self.world, lambda: errors)
+        return errors == [None]
+
+    def launch_repeatedly(self, client, interval_s=1.0):
+        """Imitate a machine on which a short job starts over and over, with new connections."""
+
+        def finish(lease_id, _error):
+            client.checkin(lease_id)
+            self.world.after(interval_s, launch)
+
+        def launch():
+            for server in self.history.nodes:
+                server.connected_clients.discard(client.name)
+            client.checkout(FEATURE, 1, DEFAULT_TIMEOUT_S, 0.0, finish)
+
+        launch()
+
+    def strand_client(self, server):
+        """Let a new client that cannot reach the server check out a seat, and then exit."""
+        client = self.add_client()
+        self.block(server, client)
+        assert self.checkout(client)
+        client.die()
+
+    def advance(self, seconds):
+        """Advance the virtual clock."""
+        stepping.wait(self.history, seconds)
+
+    def states(self):
+        """Return the states of the running servers, starting with the primary."""
+        return stepping.states(self.history)
+
+
+@pytest.fixture
+def make_triad():
+    with ExitStack() as stack:
+
+        def make(*, primary_is_master):
+            stack.enter_context(patch.dict(PROFILES, {"one fault": PROFILE}))
+            history = stack.enter_context(stepping.serving(primary_is_master=primary_is_master))
+            return SimulatedTriad(history)
+
+        yield make
+
+
+@pytest.fixture
+def triad(make_triad):
+    return make_triad(primary_is_master=True)
+
+
+# --- real faults ---
+
+
+def test_checkout_succeeds_within_default_timeout_when_master_is_blocked(triad):
+    holder = triad.add_client()
+    newcomer = triad.add_client()
+    assert triad.checkout(holder)
+    triad.block(triad.primary, holder, newcomer)
+    assert triad.checkout(newcomer)
+    triad.advance(130)
+    assert triad.elected == ["secondary"]
+    assert holder.valid_seats() == 1
+    assert triad.lost_leases == []
+
+
+def test_renewal_alone_causes_handover(triad):
+    holder = triad.add_client()
+    assert triad.checkout(holder)
+    triad.block(triad.primary, holder)
+    triad.advance(50)  # The renewal is due after 40 s.
+    assert triad.elected == ["secondary"]
+    assert triad.lost_leases == []
+
+
+def test_every_server_names_the_one_that_stepped_aside(triad):
+    triad.strand_client(triad.primary)
+    triad.advance(1)
+    assert triad.states() == ["starting", "master", "standby"]
+    for server in triad.history.nodes:
+        (warning,) = [text for text in stepping.warnings(server) if "stepped aside" in text]
+        assert warning.startswith(triad.primary.node.name)
+
+
+def test_primary_fails_back_a_minute_after_handover_if_a_client_reached_it(triad):
+    triad.strand_client(triad.primary)
+    assert triad.checkout(triad.add_client())
+    triad.advance(55)
+    assert triad.elected == ["secondary"]
+    triad.advance(10)
+    assert triad.elected == ["secondary", "primary"]
+    assert triad.states() == ["master", "standby", "standby"]
+
+
+def test_server_becomes_standby_without_traffic_if_it_would_not_fail_back(make_triad):
+    triad = make_triad(primary_is_master=False)
+    triad.strand_client(triad.primary)
+    triad.advance(65)
+    assert triad.states() == ["standby", "master", "standby"]
+    assert triad.elected == ["secondary"]
+
+
+def test_server_that_stepped_aside_takes_over_when_successor_crashes(triad):
+    triad.strand_client(triad.primary)
+    triad.secondary.crash()
+    assert triad.checkout(triad.add_client())
+    assert triad.elected == ["secondary", "primary"]
+
+
+def test_master_resumes_if_successor_freezes_during_handover(triad):
+    client = triad.add_client()
+    triad.block(triad.primary, client)
+    triad.launch_repeatedly(client)
+    stepping.run_until(triad.world, lambda: not triad.primary.may_serve)
+    triad.secondary.pause()
+    assert triad.checkout(triad.add_client())
+    assert triad.elected == ["primary"]
+
+
+def test_restarted_primary_with_blocked_port_steps_aside_again(triad):
+    triad.strand_client(triad.primary)
+    triad.primary.lose_disk()
+    stepping.start(triad.primary)
+    stepping.run_until(triad.world, lambda: triad.primary.may_serve)
+    triad.strand_client(triad.primary)
+    assert triad.elected == ["secondary", "primary", "secondary"]
+
+
+def test_alternating_faults_are_each_handled(make_triad):
+    triad = make_triad(primary_is_master=False)
+    client = triad.add_client()
+    for server in [triad.primary, triad.secondary] * 2:
+        unblock = triad.block(server, client)
+        assert triad.checkout(client)
+        unblock()
+    assert triad.elected == ["secondary", "primary"] * 2
+
+
+# --- false alarms ---
+
+
+def test_one_blocked_client_does_not_move_master_that_others_connect_to(triad):
+    triad.launch_repeatedly(triad.add_client())
+    misconfigured = triad.add_client()
+    triad.block(triad.primary, misconfigured)
+    assert not triad.checkout(misconfigured)
+    assert triad.elected == []
+
+
+def test_real_fault_after_false_alarm_is_handled_without_delay(triad):
+    triad.strand_client(triad.primary)
+    client = triad.add_client()
+    assert triad.checkout(client)
+    triad.advance(65)
+    triad.block(triad.primary, client)
+    assert triad.checkout(client)
+    assert triad.elected == ["secondary", "primary", "secondary"]
+
+
+@pytest.mark.parametrize("primary_is_master", [True, False])
+def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_is_master):
+    triad = make_triad(primary_is_master=primary_is_master)
+    holder = triad.add_client()
+    misconfigured = triad.add_client()
+    unblock_secondary = triad.block(triad.secondary, holder)
+    triad.block(triad.primary, misconfigured)
+    assert triad.checkout(holder)
+    triad.launch_repeatedly(misconfigured)
+    triad.advance(130)
+    assert triad.elected == ["secondary", "primary"]
+    assert triad.lost_leases == []
+
+    # Only the misconfigured client is ignored, so a real fault still moves the master.
+    unblock_secondary()
+    triad.block(triad.primary, holder)
+    assert triad.checkout(holder)
+
+
+def test_elections_stop_when_each_candidate_is_blocked_for_many_clients(triad):
+    for server in [triad.primary, triad.secondary] * 2:
+        triad.strand_client(server)
+    client = triad.add_client()
+    triad.block(triad.primary, client)
+    assert not triad.checkout(client)
+    assert triad.elected == ["secondary", "primary"] * 2
+
+
+def test_dropped_idle_connection_causes_no_election(triad):
+    holder = triad.add_client()
+    assert triad.checkout(holder)
+    triad.advance(30)
+    unblock = triad.block(triad.primary, holder)
+    stepping.run_until(triad.world, lambda: triad.secondary.node._long_polls.requests)
+    unblock()  # Only the first attempt is lost.
+    triad.advance(15)
+    assert triad.elected == []
+
+
+def test_client_that_lists_only_a_standby_causes_no_election(triad):
+    assert not triad.checkout(triad.add_client(servers=slice(1, 2)))
+    assert triad.elected == []
+
+
+def test_no_election_when_clients_reach_neither_candidate(triad):
+    client = triad.add_client()
+    triad.block(triad.primary, client)
+    triad.block(triad.secondary, client)
+    assert not triad.checkout(client)
+    assert triad.elected == []
+
+
+def test_master_stays_when_standby_cannot_take_over(triad):
+    triad.secondary.loop.enter(triad.secondary.node.set_suspension, "A previous server is running.")
+    client = triad.add_client()
+    triad.block(triad.primary, client)
+    assert not triad.checkout(client)
+    assert triad.states()[0] == "master"
+    assert triad.elected == []
+
+
+def test_one_failback_when_license_port_is_closed_between_servers(triad):
+    for server in triad.history.nodes:
+        triad.block(server, *triad.history.nodes)
+    triad.primary.crash()
+    triad.advance(10)
+    stepping.start(triad.primary)
+    triad.advance(20)
+    assert triad.elected == ["secondary", "primary"]

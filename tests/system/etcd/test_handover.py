@@ -1,0 +1,107 @@
+"""Which HTTP requests count as evidence that clients can or cannot reach a real master.
+
+The triad simulation tests the decisions that follow, and tests/system/hosts uses real firewalls.
+"""
+
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
+
+import httpx
+import pytest
+
+from tests.support.console import Visitor
+from tests.support.etcd.triad import LIMIT_S, Triad, assert_doctor_says
+from tests.support.processes import wait_until
+from tests.support.servers import new_id
+
+ACCESS_KEY = "site-0123456789abcdef"
+AUTHORIZATION = {"Authorization": f"Bearer {ACCESS_KEY}"}
+CHECKOUT = {"feature": "F", "version": "1.0", "count": 1, "holder": {"user": "bo", "host": "pc1"}}
+
+# Longer than a handover takes.
+OBSERVATION_S = 7
+
+SERVER_WITHOUT_RETURN_DELAY = """
+import runpy
+from palserver.triad.election import handover
+handover.MIN_RETURN_DELAY_S = 0
+runpy.run_module("palserver", run_name="__main__")
+"""
+
+
+@pytest.fixture
+def triad(tmp_path, etcd):
+    """A running triad with PRIMARY_IS_MASTER and an access key."""
+    keys = tmp_path / "keys"
+    keys.write_text(ACCESS_KEY)
+    program = "-c", SERVER_WITHOUT_RETURN_DELAY
+    with Triad(tmp_path, etcd, "--access-keys", keys, program=program) as triad:
+        # The longer heartbeat prevents unrelated elections on a busy machine.
+        triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3")
+        triad.start()
+        wait_until(lambda: triad.wait_until_serving() is triad.primary, "failback", LIMIT_S)
+        yield triad
+
+
+def connect(server, headers):
+    url = f"http://{server.host}:{server.port}"
+    return httpx.Client(base_url=url, headers=headers, timeout=LIMIT_S, trust_env=False)
+
+
+def long_poll_standby(triad, method, path, body, *, headers, wait_s):
+    """Send a request to the secondary as a client does that cannot reach the master."""
+    long_poll = {"Prefer": f"wait={wait_s}", "After-Term": str(triad.primary.status()["term"])}
+    with connect(triad.nodes[1], headers | long_poll) as standby:
+        return standby.request(method, path, json=body)
+
+
+def strand_checkout(triad, *, wait_s, send_traffic):
+    """Return the status code of a stranded checkout. Calls ``send_traffic`` while it waits."""
+    path = f"/v1/checkouts/{new_id()}"
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(
+            long_poll_standby, triad, "PUT", path, CHECKOUT, headers=AUTHORIZATION, wait_s=wait_s
+        )
+        while not wait([response], timeout=0.3).done:
+            send_traffic()
+    return response.result().status_code
+
+
+def test_requests_without_access_key_do_not_move_master(triad):
+    long_poll = partial(long_poll_standby, triad, headers={}, wait_s=OBSERVATION_S)
+    assert long_poll("PUT", f"/v1/checkouts/{new_id()}", CHECKOUT).status_code == 401
+    # Renewals need no key, so this one is held until it times out.
+    assert long_poll("POST", "/v1/renewals", {"ids": [new_id()]}).status_code == 503
+    assert triad.primary.status()["state"] == "master"
+
+
+def test_license_requests_on_new_connections_keep_master(triad):
+    checkout = partial(triad.primary.take, new_id(), headers=AUTHORIZATION)
+    assert strand_checkout(triad, wait_s=OBSERVATION_S, send_traffic=checkout) == 503
+    assert triad.primary.status()["state"] == "master"
+
+
+def test_other_traffic_does_not_keep_master(triad):
+    primary, secondary, tertiary = triad.nodes
+
+    def send_traffic():
+        primary.status()
+        primary.ask("GET", "/v1/usage", headers=AUTHORIZATION)
+        primary.take()  # Without the access key.
+
+    assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
+    assert primary.ask("GET", "/healthz").status == 503
+    warning = f"{primary.servername} stepped aside as master"
+    assert_doctor_says(triad, warning)
+    wait_until(lambda: warning in Visitor(tertiary).read(), "the console shows the warning")
+    assert warning in secondary.said
+    assert "pc1 (127.0.0.1) cannot connect" in primary.said
+
+
+def test_pooled_connection_neither_keeps_master_nor_prevents_failback(triad):
+    with connect(triad.primary, AUTHORIZATION) as proxy:
+        checkout = partial(proxy.put, f"/v1/checkouts/{new_id()}", json=CHECKOUT)
+        first_term = checkout().json()["term"]
+        strand_checkout(triad, wait_s=30, send_traffic=checkout)
+        wait_until(lambda: checkout().is_success, "the primary serves again", LIMIT_S)
+        assert checkout().json()["term"] > first_term

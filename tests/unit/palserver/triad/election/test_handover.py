@@ -1,0 +1,76 @@
+"""The timing of `HandoverPolicy`. The triad simulation tests it with real servers and clients."""
+
+from dataclasses import replace
+
+from palserver.model.timing import HOUR_S
+from palserver.triad.election.handover import HandoverPolicy
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
+from palserver.triad.replication.lineage import SeatTableLineage, WriteId
+
+SERVERS = ["primary", "secondary", "tertiary"]
+PRIMARY = PublishedServerInfo(
+    server="primary", name="", servers=SERVERS, alphabetical=SERVERS, primary_is_master=True
+)
+
+
+def make_cluster(term, *, stranded_term):
+    secondary = replace(
+        PRIMARY, server="secondary", stranded_clients=["pc1"], stranded_term=stranded_term
+    )
+    lineage = SeatTableLineage(last_write=WriteId(term=term))
+    return ClusterState(local=PRIMARY, other_servers={"secondary": secondary}, lineage=lineage)
+
+
+def poll_as_master(policy, times, *, term=1, stranded_term=1, can_elect=True):
+    cluster = make_cluster(term, stranded_term=stranded_term)
+    for now in times:
+        policy.update(cluster, now, is_master=True, can_elect=can_elect)
+
+
+def step_aside_and_return(policy, term, started_at):
+    """Return when the primary is ready again, if another client reaches it immediately."""
+    poll_as_master(policy, range(started_at, started_at + 5), term=term, stranded_term=term)
+    assert policy.stepped_aside_term == term
+    policy.record_contact("pc2", started_at + 5)
+    cluster = make_cluster(term + 1, stranded_term=0)
+    for now in range(started_at + 5, started_at + 100_000, 10):
+        policy.update(cluster, now, is_master=False, can_elect=True)
+        if not policy.stepped_aside_term:
+            return now
+    raise AssertionError("The primary never returned.")
+
+
+def test_client_that_retries_all_night_causes_at_most_six_handovers():
+    policy = HandoverPolicy()
+    now = 0
+    for handover in range(6):
+        now = step_aside_and_return(policy, 2 * handover + 1, now)
+    assert now > 12 * HOUR_S
+
+
+def test_backoff_is_reset_after_two_quiet_days():
+    policy = HandoverPolicy()
+    first_delay_s = step_aside_and_return(policy, 1, 0)
+    later = int(48 * HOUR_S)
+    assert step_aside_and_return(policy, 3, later) == later + first_delay_s
+
+
+def test_report_that_is_withdrawn_after_stall_is_ignored():
+    policy = HandoverPolicy()
+    poll_as_master(policy, [0], stranded_term=0)
+    for stall_ends_at in (10, 20):
+        poll_as_master(policy, [stall_ends_at])
+        poll_as_master(policy, [stall_ends_at + 0.3], stranded_term=0)
+    assert not policy.stepped_aside_term
+
+
+def test_report_about_previous_term_is_ignored():
+    policy = HandoverPolicy()
+    poll_as_master(policy, range(20), term=2, stranded_term=1)
+    assert not policy.stepped_aside_term
+
+
+def test_master_stays_while_elections_are_blocked():
+    policy = HandoverPolicy()
+    poll_as_master(policy, range(20), can_elect=False)
+    assert not policy.stepped_aside_term
