@@ -24,7 +24,7 @@ Module map:
     finding a master  dispatch (the fast path), server_selection (the search), attempt_schedule,
                       long_poll, retry, attempt_log, topology, rollback, batch_size,
                       address_search, servername_check, routing (their context and results)
-    wire format       protocol, json_fields, borrowing (requests and seat files), signatures,
-                      status_request, gateways
+    wire format       protocol, json_fields, borrowing, signatures, status_request, gateways
+    stored formats    seat_files
     errors            error_messages
 """

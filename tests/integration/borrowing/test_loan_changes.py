@@ -400,7 +400,7 @@ def test_any_client_returns_the_loan_of_a_lease_that_has_no_client_of_its_own(po
     with checkout(pool.feature, servers=pool.server.servername, timeout=LIMIT_S) as lease:
         lease.borrow(for_s=DAY_S, timeout=LIMIT_S)
         with (
-            patch("palclient.core.borrowing.BorrowedSeatRecord.is_from", return_value=False),
+            patch("palclient.core.seat_files.BorrowedSeatRecord.is_from", return_value=False),
             pytest.raises(ConfigError, match="another triad"),
         ):
             pool.program().return_borrowed(pool.feature)

@@ -151,7 +151,7 @@ def test_a_lease_gets_its_seat_back_if_the_answer_to_its_loan_is_missed(server, 
     with client.checkout("F") as lease:
         with (
             patch(
-                "palclient.core.borrowing.BorrowedSeatRecord.with_confirmation",
+                "palclient.core.seat_files.BorrowedSeatRecord.with_confirmation",
                 side_effect=KeyboardInterrupt,
             ),
             pytest.raises(KeyboardInterrupt),

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from palclient.core import checkout as flows
-from palclient.core.borrowing import BorrowedSeatRecord, BorrowReply, BorrowRequest, SeatOwnerId
+from palclient.core.borrowing import BorrowReply, BorrowRequest
 from palclient.core.dispatch import send_to_master
 from palclient.core.flow import (
     FailureKind,
@@ -30,6 +30,7 @@ from palclient.core.protocol import CheckoutRequest
 from palclient.core.renewal import checkin_loop, claim_loop, expiry_loop, renewal_loop
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
+from palclient.core.seat_files import BorrowedSeatRecord, SeatOwnerId
 from palclient.core.topology import TopologyTracker, new_topology
 from palclient.errors import PalError
 from palclient.events import Event as LeaseEvent

@@ -32,10 +32,18 @@ from fakeserver.node import node
 from fakeserver.node.pending import UncommittedResponseQueue
 from fakeserver.runtime import driver
 from palclient import values
-from palclient.core import borrowing, dispatch, lease_record, protocol, server_selection, signatures
-from palclient.core.borrowing import BorrowedSeatRecord, _read_time
+from palclient.core import (
+    dispatch,
+    lease_record,
+    protocol,
+    seat_files,
+    server_selection,
+    signatures,
+)
+from palclient.core.borrowing import read_time
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
+from palclient.core.seat_files import BorrowedSeatRecord
 from palclient.licenses.file.signing import SignatureStatus
 from palclient.transport import signed
 from palserver.licensing import term_state
@@ -890,15 +898,15 @@ _ALL = (
     Mutation(
         rule="B5 a clock behind that of the servers gains no time",
         off=_attribute(
-            borrowing,
+            seat_files,
             "_compute_local_end",
-            lambda body, _sent_at: _read_time(body, "borrowed_until"),
+            lambda body, _sent_at: read_time(body, "borrowed_until"),
         ),
         profiles=("borrowed",),
     ),
     Mutation(
         rule="B5 a clock that was set back ends the use of a borrowed seat",
-        off=_attribute(borrowing, "CLOCK_SLACK_S", 1e12),
+        off=_attribute(seat_files, "CLOCK_SLACK_S", 1e12),
         directed="set back",
     ),
     Mutation(

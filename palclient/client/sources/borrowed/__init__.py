@@ -22,7 +22,7 @@ tests/simulation/borrowing/test_histories.py runs this code with lost responses 
 
 Modules:
 
-    on disk          files (names and locks); core/borrowing defines their content
+    on disk          files (names and locks); core/seat_files defines their content
     without servers  offline_use (find, use and list borrowed seats)
     with servers     operations (borrow, return, reconcile), extension, conversion (borrowed seat to
                      regular seat), operation_lock, requests (deadlines and retries)

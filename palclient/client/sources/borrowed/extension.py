@@ -15,16 +15,11 @@ from palclient.client import wall_clock
 from palclient.client.sources.borrowed import offline_use
 from palclient.client.sources.borrowed.files import FILE_MISSING, BorrowedSeatStore, get_owner
 from palclient.client.sources.borrowed.requests import BorrowRequestSender, make_borrow_error
-from palclient.core.borrowing import (
-    BorrowedSeatRecord,
-    BorrowMetadata,
-    BorrowReply,
-    BorrowRequest,
-    PendingExtension,
-)
+from palclient.core.borrowing import BorrowReply, BorrowRequest
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED, CheckoutRequest, ErrorReply
 from palclient.core.routing import MasterResponse
+from palclient.core.seat_files import BorrowedSeatRecord, BorrowMetadata, PendingExtension
 from palclient.errors import PalError
 from palclient.licenses.versions import version_key
 from palclient.models import BorrowedSeat

@@ -23,7 +23,7 @@ from typing import BinaryIO
 from weakref import WeakSet
 
 from palclient.atomic_write import create_file, discard, replace_file
-from palclient.core.borrowing import (
+from palclient.core.seat_files import (
     BorrowedSeatRecord,
     BorrowMetadata,
     PendingExtension,

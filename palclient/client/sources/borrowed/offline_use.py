@@ -16,11 +16,11 @@ from palclient.client.sources.borrowed.files import (
     iter_stored_seats,
     remove_orphaned_metadata,
 )
-from palclient.core.borrowing import BorrowedSeatRecord
 from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
+from palclient.core.seat_files import BorrowedSeatRecord
 from palclient.core.signatures import ResponseVerifier
 from palclient.errors import ConfigError
 from palclient.events import Event

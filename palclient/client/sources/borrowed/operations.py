@@ -48,13 +48,14 @@ from palclient.client.sources.borrowed.requests import (
     make_request_error,
     make_wrong_cluster_error,
 )
-from palclient.core.borrowing import BorrowedSeatRecord, BorrowMetadata, BorrowReply, BorrowRequest
+from palclient.core.borrowing import BorrowReply, BorrowRequest
 from palclient.core.flow import Flow
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, LeaseTable
 from palclient.core.protocol import MAX_IDS, REMOVED, CheckoutRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import MasterResponse, MasterUnavailableResult
+from palclient.core.seat_files import BorrowedSeatRecord, BorrowMetadata
 from palclient.errors import (
     ClientClosed,
     ConfigError,

@@ -8,7 +8,6 @@ from contextlib import suppress
 from palclient import logs
 from palclient.client.sessions.session import ClusterSession
 from palclient.core import error_messages
-from palclient.core.borrowing import BorrowedSeatRecord
 from palclient.core.checkout import sleep
 from palclient.core.dispatch import send_to_master
 from palclient.core.flow import Flow, FlowStep
@@ -22,6 +21,7 @@ from palclient.core.protocol import (
 )
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import MasterResponse, MasterUnavailableResult
+from palclient.core.seat_files import BorrowedSeatRecord
 from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError
 from palclient.platforms.clock import monotonic
 

@@ -6,16 +6,11 @@ import json
 
 import pytest
 
-from palclient.core.borrowing import (
-    BorrowedSeatRecord,
-    BorrowReply,
-    BorrowRequest,
-    SeatOwnerId,
-    read_seat_file,
-)
+from palclient.core.borrowing import BorrowReply, BorrowRequest
 from palclient.core.flow import HttpResponse
 from palclient.core.json_fields import InvalidReplyError
 from palclient.core.protocol import CheckoutRequest, decode
+from palclient.core.seat_files import BorrowedSeatRecord, SeatOwnerId, read_seat_file
 from palclient.models import Holder
 from palclient.values import replace
 

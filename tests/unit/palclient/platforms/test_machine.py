@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from palclient.client.sources.borrowed import files as borrowed_files
-from palclient.core.borrowing import BorrowedSeatRecord, SeatOwnerId
+from palclient.core.seat_files import BorrowedSeatRecord, SeatOwnerId
 from palclient.licenses.machine import machine_ids
 from palclient.platforms import machine, macos
 from tests.support.systems import needs_posix, windows_only
