@@ -4,5 +4,6 @@
 - `allocator` decides whether it gets seats now, using the next two modules.
 - `free_seats` counts the seats that remain after reservations and queued checkouts.
 - `seat_selector` picks the seat indexes, relocating other holders if necessary.
+- `borrow_conversion` passes held seats to a checkout that borrows, extends or returns them.
 - `write_planner` turns the result into seat table records.
 """

@@ -22,14 +22,10 @@ from palserver.licensing.allocation.free_seats import FreeSeatCounter, SeatAvail
 from palserver.licensing.allocation.seat_selector import (
     SeatRelocation,
     SeatSelector,
-    borrow_shortfall_s,
     line_covers_grant,
 )
 from palserver.licensing.rules.borrowing import (
-    can_take_over,
     check_borrow_lowwater,
-    compute_borrow_expiry,
-    is_same_user_and_host,
 )
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.tracking.queue import QUEUED_PREFIX, CheckoutWaitQueue
@@ -38,8 +34,6 @@ from palserver.licensing.tracking.sharing import (
     MAX_REGROUPED_MEMBERS,
     SUITE_PREFIX,
     SharingGroupIndex,
-    borrowed_group_name,
-    get_feature,
     group_name,
 )
 from palserver.model import timing
@@ -150,175 +144,10 @@ class SeatAllocator:
         """Whether the checkout or a relocated holder gets a seat from a non-preferred order."""
         relocated = [index for seat, index in allocation.relocations if seat.grant]
         assigned = sorted([*allocation.seat_indexes, *relocated])
-        licensed = self._licensed_spans(allocation.request.feature)
+        licensed = self.list_licensed_spans(allocation.request.feature)
         return has_overlapping_orders(lines_for_seats(licensed, assigned))
 
-    def plan_conversion(
-        self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
-    ) -> list[SeatAllocation] | ApiResponse | None:
-        """Plan how a checkout takes over the seats of the checkout ``request.replaces``.
-
-        This lets a client borrow its leased seat, turn a borrowed seat back into a lease, or extend
-        a borrow period, even if the pool is full (B7). ``eligible`` and the result are as for
-        `plan`, except that None tells the caller to handle the request as a regular checkout.
-        """
-        is_borrow = bool(request.for_s)
-        if not is_borrow:
-            regular = self.plan(request, eligible)
-            if isinstance(regular, list) and not any(part.net_new_seats for part in regular):
-                return None  # The lease can share an existing group's seats instead.
-        suite_seat = self.table.first_seat(SUITE_PREFIX + request.replaces)
-        suite = get_feature(suite_seat) if suite_seat else ""
-        if suite not in eligible:
-            return None
-        pool_requests = self._split_by_pool(request, suite, eligible[suite])
-        if isinstance(pool_requests, ApiResponse):
-            return pool_requests
-        allocations = []
-        for (pool_request, spans), prefix in zip(pool_requests, ("", SUITE_PREFIX), strict=False):
-            held = self.table.seats_held_by(prefix + request.replaces)
-            allocation = self._convert_seats(pool_request, spans, held)
-            if not isinstance(allocation, SeatAllocation):
-                return allocation
-            allocations.append(allocation)
-        if is_borrow and any(allocation.regrouped_members for allocation in allocations):
-            # Leave shared seats alone if free seats can be borrowed for longer.
-            regular = self.plan(request, eligible)
-            if isinstance(regular, list):
-                regular_expiry = self._compute_borrow_expiry(regular)
-                if regular_expiry > self._compute_borrow_expiry(allocations):
-                    return None
-        return allocations
-
-    def _compute_borrow_expiry(self, allocations: list[SeatAllocation]) -> float:
-        """Return the Unix time until which all of these seats could be borrowed."""
-        expiries = []
-        for allocation in allocations:
-            request = allocation.request
-            lines = lines_for_seats(self._licensed_spans(request.feature), allocation.seat_indexes)
-            expiries.append(compute_borrow_expiry(request, lines, self.rules, self.wall_s))
-        return min(expiries)
-
-    def _convert_seats(
-        self, request: Checkout, spans: list[SeatSpan], held: list[SeatRecord]
-    ) -> SeatAllocation | ApiResponse | None:
-        """Plan how ``request`` takes over the ``held`` seats of the checkout that it replaces.
-
-        ``spans`` are the seats it is eligible for. A held seat may be exchanged for a free one, for
-        example if its license line does not allow borrowing. Return an error if MAX or
-        BORROW_LOWWATER forbids the request, or None if the takeover fails for another reason.
-        """
-        feature = request.feature
-        if not held or get_feature(held[0]) != feature:
-            return None
-        grant = require_grant(held[0])
-        if not can_take_over(request, grant):
-            return None
-        licensed = self._licensed_spans(feature)
-        if not self._can_reuse_seats(request, grant, licensed):
-            return None
-        # No additional seat is taken, so MAX only denies a holder who is already over the limit.
-        if error := self._check_usage_limits(replace(request, count=0)):
-            return error
-        newly_borrowed = 0 if grant.borrowed_until else request.count
-        if error := self._check_borrow_lowwater(replace(request, count=newly_borrowed), licensed):
-            return error
-        if self.groups.is_shared(held[0]):
-            return self._convert_shared_seats(request, spans, grant)
-        if request.for_s:
-            # When a borrow period is extended, the seats must last at least until its current end.
-            request = replace(request, for_s=max(request.for_s, grant.borrowed_until - self.wall_s))
-        spans = sorted(spans, key=lambda span: borrow_shortfall_s(span.line, request, self.wall_s))
-        held_indexes = [seat.index for seat in held]
-        selector = self._create_selector(request, licensed, spans, held_indexes)
-        candidates = [
-            chain(selector.reusable_seats_in([span]), self.table.free_indexes(feature, span.seats))
-            for span in spans
-        ]
-        selection = selector.select(chain(*candidates), request.count)
-        if selection is None:
-            return None
-        indexes, relocations = selection
-        may_share = request.may_share and not request.for_s
-        group = self._choose_group_name(request, spans, indexes) if may_share else ""
-        return SeatAllocation(
-            request=request, seat_indexes=indexes, relocations=relocations, group=group
-        )
-
-    def _can_reuse_seats(
-        self, request: Checkout, old_grant: SeatGrant, licensed: list[SeatSpan]
-    ) -> bool:
-        """Whether the seats of ``old_grant``, once released, could be granted to ``request``.
-
-        A client swaps one checkout for another in this way to take its seat offline, for example.
-        This fails if the license has shrunk: with 5 seats held and only 3 licensed, releasing one
-        frees nothing.
-        """
-        # Shared seats are all recorded under one checkout, and are swapped together.
-        group_owner = self.groups.owner(old_grant.group)
-        grant = require_grant(group_owner) if group_owner else old_grant
-        # Other checkouts may keep sharing these seats, so check for the highest version in use.
-        versions = [version for version, _ in self.groups.group_usage_by_version(grant)]
-        if self.groups.count_members(old_grant.group):
-            request = replace(request, version=max(request.version, *versions, key=version_key))
-        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, counts=None)
-        counter.count_as_free(grant)
-        return counter.get_availability(request).free >= grant.count
-
-    def _convert_shared_seats(
-        self, request: Checkout, spans: list[SeatSpan], replaced: SeatGrant
-    ) -> SeatAllocation | None:
-        """Plan how ``request`` takes over the seats that ``replaced`` shares with other checkouts.
-
-        For example, two applications share a seat (DUP_GROUP) and the first one borrows it. The
-        borrow becomes the seat's owner, and the second application continues to share it.
-
-        ``spans`` are the seats that ``request`` is eligible for. Return None if the takeover is not
-        possible, for example because another user shares the seats.
-        """
-        owner = self.groups.owner(replaced.group)
-        others = self.groups.other_checkouts(replaced)
-        if owner is None or require_grant(owner).count != request.count:
-            return None
-        if len(others) > MAX_REGROUPED_MEMBERS:
-            return None
-        # A borrowed seat is tied to one computer, so only the same user and host may share it.
-        for other in map(require_grant, others):
-            if other.borrowed_until or not is_same_user_and_host(request, other):
-                return None
-        licensed = self._licensed_spans(request.feature)
-        held = sorted(seat.index for seat in self.table.seats_held_by(require_grant(owner).id))
-        if ineligible := [index for index in held if not _contains_seat(spans, index)]:
-            current_lines = lines_for_seats(licensed, ineligible)
-            spans = [
-                span
-                for span in self._filter_compatible_spans(spans, current_lines, others)
-                if all(span.line.shared_by == line.shared_by for line in current_lines)
-                and all(covers_version(span.line, require_grant(seat).version) for seat in others)
-            ]
-        selector = self._create_selector(request, licensed, spans, held, require_grant(owner))
-        selection = spans and selector.select(
-            chain(selector.reusable_seats_in(spans), selector.iter_free_seats()), request.count
-        )
-        if not selection:
-            return None
-        indexes, relocations = selection
-        # A borrowed seat works on any display of its computer. If the license requires one seat per
-        # display, a second display could then use it alongside the group members.
-        if any("display" in (line.shared_by or ()) for line in lines_for_seats(spans, indexes)):
-            return None
-        may_share = request.may_share and not request.for_s
-        group = self._choose_group_name(request, spans, indexes) if may_share else ""
-        return SeatAllocation(
-            request=request,
-            seat_indexes=indexes,
-            group=group or borrowed_group_name(request.id),
-            released_indexes=sorted({*held} - {*indexes}),
-            relocations=relocations,
-            regrouped_members=others,
-        )
-
-    def _split_by_pool(
+    def split_by_pool(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
     ) -> list[tuple[Checkout, list[SeatSpan]]] | ApiResponse:
         """Return a ``(request, eligible seats)`` pair for each pool that a checkout draws from.
@@ -348,7 +177,7 @@ class SeatAllocator:
         and fails if either is unavailable. ``suite`` is "" for a feature sold separately. ``spans``
         are the ranges of the feature's seats to choose from.
         """
-        pool_requests = self._split_by_pool(request, suite, spans)
+        pool_requests = self.split_by_pool(request, suite, spans)
         if isinstance(pool_requests, ApiResponse):
             return pool_requests
         allocations = []
@@ -399,7 +228,7 @@ class SeatAllocator:
         if isinstance(allocation, ApiResponse):
             return group_error or allocation
         if shareable_spans:
-            group = self._choose_group_name(request, spans, allocation.seat_indexes)
+            group = self.choose_group_name(request, spans, allocation.seat_indexes)
             return replace(allocation, group=group)
         return allocation
 
@@ -412,12 +241,12 @@ class SeatAllocator:
         use, which excludes those licensed only for an older version, for example.
         """
         grant = require_grant(owner)
-        licensed = self._licensed_spans(request.feature)
+        licensed = self.list_licensed_spans(request.feature)
         ineligible_lines = [span.line for span in licensed if span not in eligible]
         if request.id.startswith(SUITE_PREFIX) and ineligible_lines:
             # A product bundle has no version to compare, so count its seats in the eligible ranges.
             held = self.table.seats_held_by(grant.id)
-            return sum(_contains_seat(eligible, seat.index) for seat in held) >= request.count
+            return sum(contains_seat(eligible, seat.index) for seat in held) >= request.count
         return (
             self._count_shareable_seats(grant, request.version, ineligible_lines) >= request.count
         )
@@ -448,11 +277,11 @@ class SeatAllocator:
         available now, or None if no license line suits the whole group.
         """
         grant = require_grant(owner)
-        licensed = self._licensed_spans(request.feature)
+        licensed = self.list_licensed_spans(request.feature)
 
         def rank(index: int) -> tuple[object, ...]:
             versions = [version_key(line.version) for line in lines_for_seats(licensed, [index])]
-            return _contains_seat(spans, index), versions
+            return contains_seat(spans, index), versions
 
         held = sorted(
             (seat.index for seat in self.table.seats_held_by(grant.id)), key=rank, reverse=True
@@ -462,8 +291,8 @@ class SeatAllocator:
         # keeps its name and its members keep their stored expiry dates.
         can_rewrite = self.groups.count_members(grant.group) <= MAX_REGROUPED_MEMBERS
         members = self.groups.members(grant.group) if can_rewrite else []
-        if ineligible := sorted(index for index in to_share if not _contains_seat(spans, index)):
-            spans = self._filter_compatible_spans(
+        if ineligible := sorted(index for index in to_share if not contains_seat(spans, index)):
+            spans = self.filter_compatible_spans(
                 spans, lines_for_seats(licensed, ineligible), [owner, *members]
             )
             if not spans:
@@ -473,7 +302,7 @@ class SeatAllocator:
             return allocation
         released = [index for index in to_share if index not in allocation.seat_indexes]
         seats = sorted({*held, *allocation.seat_indexes} - {*released})
-        group = (can_rewrite and self._choose_group_name(request, licensed, seats)) or grant.group
+        group = (can_rewrite and self.choose_group_name(request, licensed, seats)) or grant.group
         return replace(
             allocation,
             seat_indexes=[index for index in allocation.seat_indexes if index not in held],
@@ -483,7 +312,7 @@ class SeatAllocator:
             regrouped_members=members if released or group != grant.group else (),
         )
 
-    def _filter_compatible_spans(
+    def filter_compatible_spans(
         self, spans: list[SeatSpan], current_lines: list[PoolLicenseLine], members: list[SeatRecord]
     ) -> list[SeatSpan]:
         """Return the seat ranges that running applications can be moved to without noticing.
@@ -505,7 +334,7 @@ class SeatAllocator:
 
         return [span for span in spans if is_compatible(span.line)]
 
-    def _choose_group_name(
+    def choose_group_name(
         self, request: Checkout, spans: list[SeatSpan], indexes: list[int]
     ) -> str:
         """Name a new sharing group, so that later checkouts can share the seats at ``indexes``.
@@ -540,15 +369,15 @@ class SeatAllocator:
             to_share: The group's seats that it will share. Any outside ``spans`` are exchanged.
         """
         feature = request.feature
-        licensed = self._licensed_spans(feature)
+        licensed = self.list_licensed_spans(feature)
         needed = replace(request, count=request.count - len(to_share)) if to_share else request
-        error = self._check_usage_limits(needed) or self._check_borrow_lowwater(needed, licensed)
+        error = self.check_usage_limits(needed) or self.check_borrow_lowwater(needed, licensed)
         if error:
             return error
         reusable: list[int] = []
         if self.counts is not None:
             lingering = self.counts.lingering_seats(feature, request.holder)
-            reusable = sorted(index for index in lingering if _contains_seat(spans, index))
+            reusable = sorted(index for index in lingering if contains_seat(spans, index))
 
         counter = FreeSeatCounter(
             self.table, self.groups, feature, licensed, self.counts, reusable_indexes=reusable
@@ -573,15 +402,15 @@ class SeatAllocator:
             counter.count_as_free(owner)
             is_allowed = is_allowed and counter.has_seats_for_version(request, reserved)
 
-        selector = self._create_selector(request, licensed, spans, [*to_share, *reusable], owner)
-        retained = [index for index in to_share if _contains_seat(spans, index)]
+        selector = self.create_selector(request, licensed, spans, [*to_share, *reusable], owner)
+        retained = [index for index in to_share if contains_seat(spans, index)]
         candidates = chain(retained, reusable, selector.iter_free_seats(reserved))
         if is_allowed and (selection := selector.select(candidates, request.count)):
             indexes, relocations = selection
             return SeatAllocation(request=request, seat_indexes=indexes, relocations=relocations)
         return self._pool_full_error(request, selector)
 
-    def _create_selector(
+    def create_selector(
         self,
         request: Checkout,
         licensed: list[SeatSpan],
@@ -608,7 +437,8 @@ class SeatAllocator:
             joined_group=group_owner.group if group_owner else "",
         )
 
-    def _licensed_spans(self, feature: str) -> list[SeatSpan]:
+    def list_licensed_spans(self, feature: str) -> list[SeatSpan]:
+        """Return the ranges of a feature's seats that are licensed now."""
         return licensed_spans(feature, self.config, self.rules, self.wall_s)
 
     def _pool_full_error(self, request: Checkout, selector: SeatSelector) -> ApiResponse:
@@ -701,7 +531,7 @@ class SeatAllocator:
                 return False
         return True
 
-    def _check_usage_limits(self, request: Checkout) -> ApiResponse | None:
+    def check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.
 
         After a failover or configuration reload, the master recounts the held seats in batches.
@@ -716,7 +546,7 @@ class SeatAllocator:
             return self._retryable_error("overloaded", detail)
         return self._check_max_rules(request, counts)
 
-    def _check_borrow_lowwater(
+    def check_borrow_lowwater(
         self, request: Checkout, licensed: list[SeatSpan]
     ) -> ApiResponse | None:
         """Return an error if a borrow request would leave too few seats for online use."""
@@ -734,7 +564,7 @@ class SeatAllocator:
             return False
         if self._check_max_rules(request, counts):
             return True
-        licensed = self._licensed_spans(feature)
+        licensed = self.list_licensed_spans(feature)
         counter = FreeSeatCounter(self.table, self.groups, feature, licensed, counts)
         available = counter.get_availability(request)
         # True if enough seats are free, but this client may not take that many.
@@ -774,5 +604,6 @@ class SeatAllocator:
         )
 
 
-def _contains_seat(spans: Sequence[SeatSpan], index: int) -> bool:
+def contains_seat(spans: Sequence[SeatSpan], index: int) -> bool:
+    """Return whether one of the ranges includes the seat ``index``."""
     return any(index in span.seats for span in spans)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from palserver.licensing.allocation.allocator import SeatAllocation, SeatAllocator
+from palserver.licensing.allocation.borrow_conversion import BorrowConverter
 from palserver.licensing.allocation.eligibility import find_eligible_seats
 from palserver.licensing.decision import BUSY_RESPONSE, MAX_PENDING_RECORDS, RequestDecision, deny
 from palserver.licensing.handlers.grant_response import build_grant_body
@@ -144,7 +145,9 @@ class CheckoutHandler:
             groups=state.groups,
             wall_s=wall_s,
         )
-        conversion = allocator.plan_conversion(request, eligible) if request.replaces else None
+        conversion = None
+        if request.replaces:
+            conversion = BorrowConverter(allocator=allocator).plan_conversion(request, eligible)
         plan = conversion or allocator.plan(request, eligible)
         if isinstance(plan, ApiResponse):
             return self._queue_or_deny(request, plan, now)
