@@ -6,7 +6,7 @@ be a large part of their startup time, so this module must not depend on it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -70,6 +70,8 @@ class InitialCheckout:
         check_out = partial(checkout, **(self.request.arguments | {"wait": 0.0}))
         if self.renews:
             check_out = partial(self.keys.check_out_and_renew, check_out)
+        if self.request.publisher_keys:
+            check_out = partial(_check_out_with_signing_warning, check_out)
         self.attempt = BackgroundCall(check_out, release_in_background)
         return self
 
@@ -117,6 +119,25 @@ class InitialCheckout:
             self.reminder_check = BackgroundCall(
                 partial(is_reminder_due, key_service, lease, self.product)
             )
+
+
+def _check_out_with_signing_warning(check_out: Callable[[], Lease]) -> Lease:
+    """Check out, after warning the developer if signatures cannot be verified.
+
+    The dialog only tells users to ask their administrator, who cannot fix a missing dependency.
+    """
+    from palclient.licenses.file.signing import require_cryptography
+
+    try:
+        require_cryptography()
+    except ConfigError as error:
+        logs.warn_visibly(
+            "signing-extra",
+            "%s To use publisher_keys, install palclient's signing extra. %s",
+            error.message,
+            error.advice,
+        )
+    return check_out()
 
 
 def check_product(product: object) -> None:

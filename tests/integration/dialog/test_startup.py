@@ -13,6 +13,7 @@ from palclient import Product, checkout
 from palclient.dialog import startup
 from palclient.dialog.loop import acquire_lease, is_dialog_open
 from palclient.dialog.pages.model import ButtonAction, PageKind
+from palclient.issuing import PublisherKey
 from tests.support.dialogs import environ, server  # noqa: F401 - fixtures
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.servers import new_id
@@ -153,3 +154,35 @@ def test_an_import_that_fails_in_the_open_reminder_does_not_end_the_lease(ending
     with ending_trial(view) as lease:
         assert lease.valid
     assert view.pages
+
+
+ED25519_MODULE = "cryptography.hazmat.primitives.asymmetric.ed25519"
+
+
+def cancel_on_error(page):
+    return None if page.state is PageKind.CONNECTING else ButtonAction.CANCEL
+
+
+@pytest.mark.parametrize("source", ["server", "trial", "none"])
+def test_missing_signing_extra_is_printed(source, server, local_license, monkeypatch, capsys):
+    local_license.write_trial("F", days=30, shipped=True)
+    arguments = {"publisher_keys": local_license.publisher_keys}
+    if source == "server":
+        arguments["servers"] = server.servername
+    elif source == "trial":
+        arguments = local_license.arguments
+    monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
+    monkeypatch.setattr("palclient.logs._printed_warnings", {})
+    with monkeypatch.context() as patch:
+        patch.setattr("logging.root.handlers", [])  # The application has not configured logging.
+        assert acquire(View(on_page=cancel_on_error), **arguments) is None
+    stderr = capsys.readouterr().err
+    assert "cryptography package, which is not installed" in stderr
+    assert stderr.count("signing extra") == 1
+
+
+def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, caplog):
+    acquire(View(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public])
+    monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
+    acquire(View(on_page=cancel_on_error))
+    assert "signing" not in caplog.text
