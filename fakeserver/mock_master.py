@@ -1,6 +1,6 @@
 """An in-memory triad behind a request handler, for tests that mock HTTP.
 
-It runs the same node logic as `FakeTriad`, without processes, sockets, files or a real clock. Peer
+It runs the same node logic as `FakeTriad`, without processes, sockets, files or timers. Peer
 messages arrive instantly. Time stops once the primary is elected, so leases never expire.
 """
 
@@ -10,6 +10,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping
+from time import time
 from typing import NoReturn
 
 import httpx
@@ -19,6 +20,7 @@ from fakeserver.http.messages import HttpRequest, decode_target
 from fakeserver.http.server import HttpServer, Respond
 from fakeserver.model.events import (
     Answer,
+    ClockSet,
     DiskImage,
     Event,
     PeerAnswer,
@@ -33,7 +35,7 @@ from fakeserver.model.timing import DEFAULT_HEARTBEAT_S, check_ttl
 from fakeserver.node.inactive import extract_node_info
 from fakeserver.node.node import NodeStateMachine
 from palclient.formats.servername import parse_servername
-from palserver.model.requests import ClientCall, Status
+from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.model.roles import Role
 from palserver.wire import codec
 
@@ -48,7 +50,8 @@ def answer(
     """Return a request handler that acts as the master of a new triad.
 
     Use it with ``httpx.MockTransport``, as a respx side effect, or as a pytest-httpx callback. The
-    handler is deterministic and thread-safe. It returns httpx2 responses for httpx2 requests.
+    handler is thread-safe, and returns httpx2 responses for httpx2 requests. Its date is fixed, so
+    responses are deterministic, except that borrowing a seat sets it to the current time.
 
     Args:
         features: The seat count for each feature.
@@ -126,6 +129,11 @@ class _InMemoryTriad:
             self.handle(role, Tick())
         raise RuntimeError("No master was elected. This is a bug in fakeserver.")
 
+    def set_date(self, wall_s: float) -> None:
+        """Set every node's wall clock to a Unix time, without advancing its timers."""
+        for role in Role:
+            self.handle(role, ClockSet(wall_epoch_s=wall_s - self._now))
+
     def handle(self, role: Role, event: Event) -> list[Answer]:
         """Deliver an event to a node, and return the resulting responses to clients.
 
@@ -154,6 +162,9 @@ class _MockRequestHandler:
 
     def submit(self, call: ClientCall, respond: Respond) -> None:
         """Respond to a client synchronously, so there is never anything to cancel."""
+        if isinstance(call.request, Checkout) and call.request.for_s:
+            # The client compares a borrowed seat's expiry with its own clock.
+            self._triad.set_date(time())
         respond(self._execute(call))
 
     def handle_peer_request(self, message: Message) -> NoReturn:

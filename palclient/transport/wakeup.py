@@ -47,16 +47,20 @@ class SocketWaker(ThreadWaker):
     changes to the system clock on every platform.
     """
 
-    __slots__ = ("_sockets", "_sockets_lock")
+    __slots__ = ("_are_sockets_forbidden", "_sockets", "_sockets_lock")
 
     def __init__(self) -> None:
         super().__init__()
         self._sockets: tuple[socket.socket, ...] = ()
+        self._are_sockets_forbidden = False
         # Prevents a notification from going to a descriptor that has been closed and reused.
         self._sockets_lock = new_native_lock()
 
     def notify(self) -> None:
         """See ``ThreadWaker``."""
+        if self._are_sockets_forbidden:
+            super().notify()
+            return
         # If the buffer is full, the waiter will wake up anyway.
         with self._sockets_lock, suppress(OSError):
             if self._sockets:
@@ -68,6 +72,9 @@ class SocketWaker(ThreadWaker):
         The first call creates the socket pair and returns immediately. A notification sent before
         then would be lost, so the caller must check its condition again.
         """
+        if self._are_sockets_forbidden:
+            super().wait(timeout_s)
+            return
         try:
             if not self._sockets:
                 self._open()
@@ -95,7 +102,15 @@ class SocketWaker(ThreadWaker):
 
     def _open(self) -> None:
         with socket_creation:
-            sockets = get_unpatched(socket, "socketpair")()
+            try:
+                sockets = get_unpatched(socket, "socketpair")()
+            except OSError:
+                raise
+            except Exception:  # noqa: BLE001 - each tool has its own exception
+                # A test tool such as pytest-socket forbids sockets. Use the lock from now on,
+                # because every further attempt would emit a warning and leak a descriptor.
+                self._are_sockets_forbidden = True
+                return
             for sock in sockets:
                 sock.setblocking(False)
             self._sockets = sockets

@@ -9,6 +9,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -326,9 +327,14 @@ def test_borrowed_seats_are_listed_without_a_servername(
         client.borrowed()
 
 
+@pytest.fixture
+def _mock_date_in_past(monkeypatch):
+    monkeypatch.setattr("fakeserver.mock_master.time", lambda: time.time() - DAY_S)
+
+
+@pytest.mark.usefixtures("_mock_date_in_past")
 def test_a_seat_that_has_ended_is_told_once(state: Path) -> None:
     """B3: then its file is gone."""
-    # Its clock stands at the start of 2026.
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}))
     with Client("1@lic1", transport=transport) as client:
         client.borrow("X", for_s=0.001)
@@ -338,6 +344,7 @@ def test_a_seat_that_has_ended_is_told_once(state: Path) -> None:
     assert not [path for path in state.rglob("*") if path.is_file()]
 
 
+@pytest.mark.usefixtures("_mock_date_in_past")
 def test_each_command_tells_and_removes_a_seat_that_has_ended(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -15,6 +18,7 @@ import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, SeatsTaken
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
+from tests.support.processes import wait_until
 
 SERVERS = "27000@a,27001@b,27002@c"
 FIRST, SECOND, THIRD = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))
@@ -171,3 +175,30 @@ def test_a_usage_report_of_several_pages_is_complete() -> None:
     with Client("27000@a", transport=transport) as client:
         leases = [client.checkout("X") for _ in range(seats)]
         assert len(client.usage()[0].holders) == len(leases)
+
+
+def test_borrowing_period_starts_at_current_time(monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(tmp_path))
+    transport = httpx.MockTransport(fakeserver.answer({"X": 1, "Y": 1}))
+    with Client("27000@a", transport=transport) as client, client.checkout("Y"):
+        client.borrow("X", for_s=3600)
+        with client.checkout("X", offline="prefer") as lease:
+            remaining = lease.borrowed_until - datetime.now(UTC)
+        assert timedelta(minutes=55) < remaining < timedelta(minutes=61)
+        client.return_borrowed("X")
+        # The change of date must not expire the lease for Y.
+        assert [pool.in_use for pool in client.usage()] == [0, 1]
+
+
+def test_renewal_thread_works_when_sockets_are_forbidden(monkeypatch):
+    """``pytest --disable-socket`` raises a RuntimeError for every new socket."""
+    socketpair = Mock(side_effect=RuntimeError("A test tried to use socket.socket."))
+    monkeypatch.setattr(socket, "socketpair", socketpair)
+    transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=3600))
+    with Client("27000@a", transport=transport) as client:
+        lease = client.checkout("X")
+        wait_until(lambda: socketpair.called, "the renewal thread waits")
+        lease.checkin(wait=False)
+        wait_until(lambda: client.usage()[0].in_use == 0, "the background check-in")
+    assert socketpair.call_count == 1
