@@ -192,12 +192,17 @@ def test_the_suite_on_the_page_passes(tmp_path: Path) -> None:
         PAGE.read_text(encoding="utf-8"),
         flags=re.MULTILINE | re.DOTALL,
     )
-    assert [name for _, name in files] == ["valuation.py", "test_valuation.py"]
+    assert [name for _, name in files] == [
+        "valuation.py",
+        "test_valuation.py",
+        "licensing.py",
+        "test_licensing.py",
+    ]
     for content, name in files:
         (tmp_path / name).write_text(content, encoding="utf-8")
     done = run_suite(tmp_path, "-W", "error")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert re.search(r"^6 passed in ", done.stdout, flags=re.MULTILINE), done.stdout
+    assert re.search(r"^7 passed in ", done.stdout, flags=re.MULTILINE), done.stdout
 
 
 @pytest.mark.real

@@ -40,6 +40,14 @@ def numbers():
     }
     for reason in CLIENT_ERRORS:
         found[reason] = ("ProtocolError", "Compare the client and server versions.")
+    found["id-returned"] = (
+        "LeaseLost",
+        (
+            "The `cause` of a lost lease whose seat an administrator removed. Call"
+            " `lease.refresh()` to request a new seat. If a checkout raises it as a"
+            " `ProtocolError`, check out again."
+        ),
+    )
     table = ["| Number | Reason | Error | What to do |", "|---|---|---|---|"]
     for reason in sorted(found, key=lambda reason: (-PROBLEMS[reason].code, reason)):
         name, advice = found[reason]
