@@ -52,7 +52,7 @@ tests/simulation/etcd_triad runs this code under faults, and with individual saf
     configuration    timeouts, server IDs, and the etcd client and its TLS files
     prefix           discovery of the triad's key prefix in etcd
     health_exchange  sharing each server's health with its peers
-    election/        master election, standby readiness and split-brain protection
+    election/        master election and handover, standby readiness and split-brain protection
     replication/     the seat table in etcd, its replicas, repair and migration
     monitoring/      alerts about missing servers, data loss, clock skew and rollbacks
     admin/           admin commands that span the three servers
