@@ -43,8 +43,8 @@ def format_diff(document: IniDocument, new_content: bytes, splices: Sequence[Spl
     """
     start, end, line_offset = _find_context_range(document, splices)
     size_change = len(new_content) - len(document.raw)
-    old_lines = _decode_lines(document.raw[start:end], document.encoding)
-    new_lines = _decode_lines(new_content[start : end + size_change], document.encoding)
+    old_lines = _decode_lines(document.raw[start:end], document)
+    new_lines = _decode_lines(new_content[start : end + size_change], document)
     output: list[str] = []
     for hunk in _find_hunks(old_lines, new_lines, is_single_edit=len(splices) == 1):
         output.append(_format_hunk_header(hunk, line_offset))
@@ -137,10 +137,12 @@ def _format_range(start: int, end: int, line_offset: int) -> str:
     return f"{line_offset + start + (1 if length else 0)},{length}"
 
 
-def _decode_lines(raw: bytes, encoding: str) -> list[str]:
-    text = raw.decode("latin-1" if encoding == "8-bit" else encoding, "replace")
+def _decode_lines(raw: bytes, document: IniDocument) -> list[str]:
+    is_8_bit = document.encoding == "8-bit"  # UTF-8 without a BOM, a code page, or a mixture
+    text = raw.decode("latin-1" if is_8_bit else document.encoding, "replace")
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-    return text.removesuffix("\n").split("\n") if text else []
+    lines = text.removesuffix("\n").split("\n") if text else []
+    return list(map(document.readable, lines)) if is_8_bit else lines
 
 
 def _hide_passwords(line: str) -> str:
