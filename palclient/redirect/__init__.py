@@ -17,6 +17,7 @@ Planning:
     edit, diff          compute and display the change to one file
     hosts               matches ``--from-host`` patterns
     search_filter       skips other applications' files, using `classify`, `evidence` and `salvage`
+    search_gaps         reports missing file names, and links that were not followed
     registry_edit       computes the change to a Windows registry value
 
 Applying and undoing:

@@ -4,6 +4,9 @@ Other applications also have a key called ServerName, which must not be overwrit
 that is skipped loses its license when the old servers stop. So a file is unrelated only on clear
 evidence, and an ambiguous one is changed with a warning. `classify_entry` implements the table in
 docs/reference/redirect.md, using the patterns in `evidence`. This module performs no I/O.
+
+The rules are frozen: no list of other applications is complete, and each change alters which files
+an existing command overwrites. Administrators identify their files with ``--ini-name`` instead.
 """
 
 from __future__ import annotations
@@ -55,10 +58,13 @@ class EntryClassification:
         return self.rule in {ClassificationRule.UNRELATED, ClassificationRule.PROBABLY_UNRELATED}
 
 
-def classify_entry(file: LazyIniFile, entry: IniEntry, *, is_selected: bool) -> EntryClassification:
+def classify_entry(
+    file: LazyIniFile, entry: IniEntry, *, is_selected: bool, has_selected_name: bool
+) -> EntryClassification:
     """Decide whether a SERVERNAME entry names a license server or another application's server.
 
-    The first matching rule wins. ``is_selected`` is True if the user's filter matches the entry.
+    The first matching rule wins. ``is_selected`` is True if the user's filter matches the entry,
+    and ``has_selected_name`` if ``--ini-name`` matches the file.
     """
     section = entry.section or ""
     value = entry.value
@@ -72,7 +78,8 @@ def classify_entry(file: LazyIniFile, entry: IniEntry, *, is_selected: bool) -> 
     if reason:
         return classify_as(rule=ClassificationRule.UNRELATED, unrelated_evidence=reason)
 
-    reason, is_weak = _explain_probably_unrelated(section, file.sections.get(section, {}), value)
+    settings = file.sections.get(section, {})
+    reason, is_weak = _explain_probably_unrelated(section, settings, value)
     if (
         evidence.has_at_host(value)
         or evidence.lists_three_hosts(value)
@@ -80,6 +87,10 @@ def classify_entry(file: LazyIniFile, entry: IniEntry, *, is_selected: bool) -> 
     ):
         return classify_as(rule=ClassificationRule.PROBABLY_LICENSE, unrelated_evidence=reason)
     is_overridden_by_user = is_weak and is_selected
+    if has_selected_name and not evidence.has_full_connection(settings):
+        # The name outweighs a lone key, but the value must still be able to name a server.
+        is_title = evidence.looks_like_prose(value) and not is_selected
+        is_overridden_by_user = not is_title and not evidence.is_url_or_path(value)
     if reason and not is_overridden_by_user:
         return classify_as(rule=ClassificationRule.PROBABLY_UNRELATED, unrelated_evidence=reason)
     return classify_as(rule=ClassificationRule.UNKNOWN, unrelated_evidence=reason)

@@ -10,6 +10,7 @@ import ntpath
 import os
 import re
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 
@@ -17,6 +18,7 @@ from palclient.atomic_write import SCRATCH_PREFIX
 from palclient.redirect.edit import make_directory_outcome, plan_edit, plan_new_file
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, make_failure_outcome
+from palclient.redirect.search_filter import make_unrelated_outcome
 
 _WILDCARD = re.compile(r"[*?\[]")
 INI_PATTERN = "*.[iI][nN][iI]"
@@ -52,6 +54,11 @@ class CandidatePath:
     is_discovered: bool = False
 
     @property
+    def is_tree(self) -> bool:
+        """Whether this directory is searched together with all of its subdirectories."""
+        return self.parts[:1] == ("**",)
+
+    @property
     def argument(self) -> str:
         """The path or pattern that selects exactly the same files in a later run."""
         if self.parts in {(), _INI_FILES}:
@@ -61,17 +68,21 @@ class CandidatePath:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VisitResult:
-    """Further paths to visit, and the planned changes or outcomes of any files."""
+    """Further paths to visit, and the planned changes or outcomes of any files.
+
+    ``links`` are the symbolic links and junctions that a recursive search did not descend into.
+    """
 
     candidates: tuple[CandidatePath, ...] = ()
     results: tuple[FileChange | FileOutcome, ...] = ()
+    links: tuple[str, ...] = ()
 
 
 def visit_path(candidate: CandidatePath, request: ServerNameEditOptions) -> VisitResult:
     """Plan the change to one file, or list one directory. I/O errors become failed outcomes."""
     try:
         if candidate.parts:
-            return _expand_directory(candidate)
+            return _expand_directory(candidate, request)
         if candidate.is_explicit:
             return _visit_explicit(candidate, request)
         return _visit_file(candidate, request)
@@ -101,10 +112,13 @@ def is_unc(path: str) -> bool:
     return drive.startswith("\\\\") and not _EXTENDED_LENGTH_DRIVE.match(path)
 
 
-def make_nothing_found_outcome(candidate: CandidatePath) -> FileOutcome:
+def make_nothing_found_outcome(
+    candidate: CandidatePath, request: ServerNameEditOptions
+) -> FileOutcome:
     """Return the outcome of a directory or pattern that matched no files."""
     is_pattern = _is_pattern(candidate.path)
-    reason = "no file matches" if is_pattern else "there is no *.ini file in this folder"
+    names = " or ".join(request.ini_names) or "*.ini"
+    reason = "no file matches" if is_pattern else f"there is no {names} file in this folder"
     return FileOutcome(
         path=candidate.path, status=Status.SKIPPED, why=Why.NOTHING_FOUND, reason=reason
     )
@@ -128,12 +142,18 @@ def _visit_explicit(candidate: CandidatePath, request: ServerNameEditOptions) ->
             is_discovered=True,
         )
         return VisitResult(candidates=(directory,))
-    if not os.path.lexists(path):
-        if _is_pattern(path):
-            return VisitResult(candidates=(_split_pattern(candidate),))
-        if request.add is not None:
-            result = plan_new_file(path, request, is_discovered=candidate.is_discovered)
-            return VisitResult(results=(result,))
+    exists = os.path.lexists(path)
+    if not exists and _is_pattern(path):
+        return VisitResult(candidates=(_split_pattern(candidate),))
+    # A retry repeats an earlier search. Any other missing path may be an offline directory.
+    is_retried_file = candidate.is_discovered and (
+        fnmatch(path, INI_PATTERN) or os.path.isfile(path)
+    )
+    if is_retried_file and request.ini_names and not request.selects_name(path):
+        return VisitResult(results=(make_unrelated_outcome(path, "--ini-name does not select it"),))
+    if not exists and request.add is not None:
+        result = plan_new_file(path, request, is_discovered=candidate.is_discovered)
+        return VisitResult(results=(result,))
     return _visit_file(candidate, request)
 
 
@@ -156,7 +176,7 @@ def _split_pattern(candidate: CandidatePath) -> CandidatePath:
     )
 
 
-def _expand_directory(candidate: CandidatePath) -> VisitResult:
+def _expand_directory(candidate: CandidatePath, request: ServerNameEditOptions) -> VisitResult:
     """Match one directory against the next component of a glob pattern."""
     pattern, *remaining = candidate.parts
     if not _WILDCARD.search(pattern):
@@ -169,12 +189,20 @@ def _expand_directory(candidate: CandidatePath) -> VisitResult:
         return VisitResult(candidates=(_make_child(candidate, path, remaining),))
     if pattern == "**":
         # Try the rest of the pattern here, and the whole pattern in each subdirectory.
-        subdirectories, _ = _list_matches(candidate.path, "*", separate_directories=True)
+        entries = _list_entries(candidate.path, lambda _: True)
         current = replace(candidate, parts=tuple(remaining) or ("*",))
-        children = (replace(candidate, path=path) for path in subdirectories)
-        return VisitResult(candidates=(current, *children))
+        children = (
+            replace(candidate, path=path) for path, entry in entries if _is_real_directory(entry)
+        )
+        links = tuple(path for path, entry in entries if _is_link(entry))
+        return VisitResult(candidates=(current, *children), links=links)
+    if request.ini_names and candidate.is_discovered and pattern == INI_PATTERN:
+        entries = _list_entries(candidate.path, request.selects_name)
+    else:
+        entries = _list_entries(candidate.path, lambda name: fnmatch(name, pattern))
     expects_files = candidate.is_recursive and not remaining
-    directories, paths = _list_matches(candidate.path, pattern, separate_directories=expects_files)
+    directories = {path for path, entry in entries if expects_files and _is_real_directory(entry)}
+    paths = (path for path, _ in entries if path not in directories)
     return VisitResult(
         candidates=tuple(_make_child(candidate, path, remaining) for path in paths),
         # Evaluated here, on the worker thread, because it can block.
@@ -182,37 +210,31 @@ def _expand_directory(candidate: CandidatePath) -> VisitResult:
     )
 
 
-def _list_matches(
-    directory: str, pattern: str, *, separate_directories: bool
-) -> tuple[list[str], list[str]]:
-    """Return the subdirectories and the other paths in ``directory`` that match ``pattern``.
-
-    Without ``separate_directories``, all matches are in the second list. Links never count as
-    subdirectories, because following them could loop. Our own temporary files are ignored.
-    """
-    subdirectories: list[str] = []
-    other_paths: list[str] = []
+def _list_entries(
+    directory: str, is_match: Callable[[str], bool]
+) -> list[tuple[str, os.DirEntry[str]]]:
+    """Return the path and entry of each matching name, except for our own temporary files."""
     with os.scandir(directory or ".") as entries:
-        for entry in entries:
-            is_match = pattern == "*" or fnmatch(entry.name, pattern)
-            if not is_match or entry.name.startswith(SCRATCH_PREFIX):
-                continue
-            path = os.path.join(directory, entry.name)
-            if separate_directories and _is_real_directory(entry):
-                subdirectories.append(path)
-            else:
-                other_paths.append(path)
-    return subdirectories, other_paths
+        return [
+            (os.path.join(directory, entry.name), entry)
+            for entry in entries
+            if is_match(entry.name) and not entry.name.startswith(SCRATCH_PREFIX)
+        ]
 
 
 def _is_real_directory(entry: os.DirEntry[str]) -> bool:
-    # is_dir() is True for a junction, and is_junction() requires Python 3.12.
+    """Return False for links, because following them could loop."""
+    return entry.is_dir(follow_symlinks=False) and not _is_link(entry)
+
+
+def _is_link(entry: os.DirEntry[str]) -> bool:
+    # is_symlink() is False for a junction, and is_junction() requires Python 3.12.
     if (
         sys.platform == "win32"
         and entry.stat(follow_symlinks=False).st_reparse_tag == _JUNCTION_TAG
     ):
-        return False
-    return entry.is_dir(follow_symlinks=False)
+        return True
+    return entry.is_symlink()
 
 
 def _make_child(parent: CandidatePath, path: str, remaining_parts: list[str]) -> CandidatePath:

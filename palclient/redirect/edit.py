@@ -161,12 +161,11 @@ def _plan_discovered_file(
         if skip_outcome is not None:
             return skip_outcome
     result = _plan_servername_update(path, target, document, all_entries, request)
-    # No warning is needed if nothing changes, or if the user named the file's only value.
-    if isinstance(result, FileOutcome) or (is_exact_match and len(editable) == 1):
+    if isinstance(result, FileOutcome):
         return result
-    warning = search_filter.warn_if_ambiguous(file, classifications, request)
+    warnings = tuple(search_filter.warn_if_ambiguous(file, classifications))
     # `intern` saves memory by sharing equal tuples between files.
-    return replace(result, warnings=intern((*result.warnings, warning))) if warning else result
+    return replace(result, warnings=intern(result.warnings + warnings)) if warnings else result
 
 
 def _list_editable(entries: Iterable[IniEntry]) -> list[IniEntry]:

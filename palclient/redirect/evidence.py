@@ -132,6 +132,22 @@ def has_service_keys(settings: Settings) -> bool:
     return _has_database_keys(settings) or _has_mail_keys(settings)
 
 
+def has_full_connection(settings: Settings) -> bool:
+    """Return whether several keys describe one service, unlike a lone ``DSN`` or ``MailFrom``."""
+    login_keys = _LOGIN_KEYS.intersection(settings)
+    if _has_mail_keys(settings) and len(login_keys | _find_keys(settings, _MAIL_SETTING)) > 1:
+        return True
+    if not _has_database_keys(settings):
+        return False
+    keys = login_keys | _find_keys(settings, _DATABASE_SETTING) | (settings.keys() & {"sid"})
+    key_count = len(keys) + int(mentions_database(settings))
+    return key_count > 1 or len(_CONNECTION_KEYS.intersection(settings)) > 1
+
+
+def _find_keys(settings: Settings, pattern: re.Pattern[str]) -> set[str]:
+    return {key for key, value in settings.items() if pattern.match(f"{key}={value}")}
+
+
 def _has_database_keys(settings: Settings) -> bool:
     """Return whether an INI section's keys suggest that its SERVERNAME is a database server."""
     if any(map(_DATABASE_HOST_KEY.fullmatch, settings)):
@@ -141,13 +157,13 @@ def _has_database_keys(settings: Settings) -> bool:
     has_login = not _LOGIN_KEYS.isdisjoint(settings)
     if has_login and (mentions_database(settings) or "sid" in settings):  # an Oracle SID
         return True
-    return any(_DATABASE_SETTING.match(f"{key}={value}") for key, value in settings.items())
+    return bool(_find_keys(settings, _DATABASE_SETTING))
 
 
 def _has_mail_keys(settings: Settings) -> bool:
     if any(map(_MAIL_HOST_KEY.fullmatch, settings)):
         return False
-    return any(_MAIL_SETTING.match(f"{key}={value}") for key, value in settings.items())
+    return bool(_find_keys(settings, _MAIL_SETTING))
 
 
 def mentions_database(settings: Settings) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
+from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -20,6 +21,7 @@ from palclient.redirect.discovery import (
 from palclient.redirect.file_batches import BatchLimits, ProgressCallback, run_changes
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome
+from palclient.redirect.search_gaps import describe_missing_names, describe_outside_links
 from palclient.redirect.worker_pool import TimeoutResult, TimeoutWorkerPool
 
 Result = FileChange | FileOutcome
@@ -31,17 +33,36 @@ class _PlannedFile(NamedTuple):
     is_discovered: bool  # found by a directory search, rather than selected by the user
 
 
+@dataclass
+class _SearchExtent:
+    """The top directories of a search, and the links inside them that it did not follow."""
+
+    trees: set[str] = field(default_factory=set)
+    links: set[str] = field(default_factory=set)
+
+    def record_visit(self, candidate: CandidatePath, visit: VisitResult) -> None:
+        self.links.update(visit.links)
+        if not candidate.is_tree:
+            self.trees.update(child.path for child in visit.candidates if child.is_tree)
+
+
+class SearchResult(NamedTuple):
+    """The plan for each file, and warnings about what the search missed."""
+
+    results: tuple[Result, ...]
+    explicit_paths: frozenset[str]  # selected by the user, rather than by a directory search
+    notes: tuple[str, ...]
+
+
 def plan_files(
     paths: Iterable[str],
     request: ServerNameEditOptions,
     limits: BatchLimits,
     on_progress: ProgressCallback | None,
-) -> tuple[tuple[Result, ...], frozenset[str]]:
-    """Plan the change to each file under ``paths``, without duplicates and in argument order.
-
-    Also returns the paths that the user selected explicitly, rather than by a directory search.
-    """
-    with closing(_search_and_plan(paths, request, limits, on_progress)) as search:
+) -> SearchResult:
+    """Plan the change to each file under ``paths``, without duplicates and in argument order."""
+    extent = _SearchExtent()
+    with closing(_search_and_plan(paths, request, limits, on_progress, extent)) as search:
         files = sorted(search, key=lambda file: (file.argument_index, file.result.path))
     explicit_results = [file.result for file in files if not file.is_discovered]
     explicit_aliases = {alias for result in explicit_results for alias in _list_aliases(result)}
@@ -54,7 +75,11 @@ def plan_files(
         # A file that is reachable through several paths is only changed through the first.
         results_by_real_path.setdefault(_get_real_path(result), result)
     explicit_paths = frozenset(result.path for result in explicit_results)
-    return tuple(results_by_real_path.values()), explicit_paths
+    notes: list[str] = []
+    if files:  # There are none if nothing is left to retry.
+        notes += describe_missing_names(request.ini_names, (file.result.path for file in files))
+        notes += describe_outside_links(extent.links, extent.trees, limits)
+    return SearchResult(tuple(results_by_real_path.values()), explicit_paths, tuple(notes))
 
 
 def plan_restores(
@@ -90,6 +115,7 @@ def _search_and_plan(
     request: ServerNameEditOptions,
     limits: BatchLimits,
     on_progress: ProgressCallback | None,
+    extent: _SearchExtent,
 ) -> Generator[_PlannedFile, None, None]:
     """Walk ``paths`` on a worker pool, and yield the plan for each file as it completes."""
     pool: TimeoutWorkerPool[CandidatePath, VisitResult] = limits.pool(
@@ -104,6 +130,7 @@ def _search_and_plan(
             results: Iterable[Result] = [limits.make_timeout_outcome(candidate.argument, visit)]
         else:
             results = visit.results
+            extent.record_visit(candidate, visit)
             pool.add_all(visit.candidates)  # the contents of a directory
             total += len(visit.candidates)
         for result in results:
@@ -113,7 +140,9 @@ def _search_and_plan(
             on_progress(completed, total)
     for root in roots:
         if root.order not in roots_with_results:
-            yield _PlannedFile(root.order, make_nothing_found_outcome(root), root.is_discovered)
+            yield _PlannedFile(
+                root.order, make_nothing_found_outcome(root, request), root.is_discovered
+            )
 
 
 def _make_root(index: int, path: str) -> CandidatePath:

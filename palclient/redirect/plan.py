@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
+from typing import TYPE_CHECKING
 
 from palclient.atomic_write import DEFAULTS, WriteOptions, create_file
 from palclient.errors import ConfigError, explain
@@ -50,6 +51,7 @@ def plan_redirect(
     port: int | None = None,
     only_from: str | ServerName | Iterable[str | ServerName] = (),
     from_host: str | Iterable[str] = (),
+    ini_names: Path | Iterable[Path] | None = None,
     add: str | None = None,
     with_diff: bool = True,
     allow_group_change: bool = False,
@@ -69,6 +71,8 @@ def plan_redirect(
         only_from: change only files whose SERVERNAME is one of these strings, valid or not.
         from_host: change only files that list one of these hosts, with or without their domain;
             they may be patterns (``lic*``). With ``only_from``, either may match.
+        ini_names: search directories only for files with these names, ignoring case. Files that
+            ``paths`` names or matches with a pattern are not filtered.
         add: the section to add SERVERNAME to if a file has none. Missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
         allow_group_change: change files owned by this user even if their group cannot be kept.
@@ -83,12 +87,21 @@ def plan_redirect(
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
     request = make_edit_request(
-        to, port, only_from, from_host, add=add, with_diff=with_diff, options=options
+        to,
+        port,
+        only_from,
+        from_host,
+        ini_names=ini_names,
+        add=add,
+        with_diff=with_diff,
+        options=options,
     )
     names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
     limits = BatchLimits(jobs=jobs, path_timeout=path_timeout)
-    results, _ = plan_files(names, request, limits, on_progress)
-    return RedirectPlan(results=results, run=new_run_id(), options=options)
+    search = plan_files(names, request, limits, on_progress)
+    return RedirectPlan(
+        results=search.results, run=new_run_id(), options=options, notes=search.notes
+    )
 
 
 def new_run_id() -> str:
@@ -102,6 +115,7 @@ def make_edit_request(
     only_from: str | ServerName | Iterable[str | ServerName],
     from_host: str | Iterable[str],
     *,
+    ini_names: Path | Iterable[Path] | None,
     add: str | None,
     with_diff: bool,
     options: WriteOptions,
@@ -116,6 +130,7 @@ def make_edit_request(
         port=as_int(port),
         old_values=expand_old_values(from_values, to, port) if has_filter else frozenset(),
         from_hosts=tuple(map(parse_host_pattern, from_hosts)),
+        ini_names=_validate_ini_names(ini_names),
         add=None if add is None else add.strip(),
         with_diff=with_diff,
         options=options,
@@ -212,6 +227,7 @@ class RedirectPlan:
         options: which attributes of a changed file to preserve.
         undone: for an undo, the last change to each file, keyed by its number in the journal.
         journal: for an undo, the path of that journal.
+        notes: warnings about what the search missed. The report repeats them.
     """
 
     results: tuple[FileChange | FileOutcome, ...]
@@ -219,6 +235,13 @@ class RedirectPlan:
     options: WriteOptions = DEFAULTS
     undone: Mapping[int, FileChange] | None = None
     journal: str | None = None
+    notes: tuple[str, ...] = ()
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            """Supply ``notes`` for a plan that was pickled before 0.9.0."""
+            return () if name == "notes" else object.__getattribute__(self, name)
 
     @property
     def changes(self) -> tuple[FileChange, ...]:
@@ -270,7 +293,7 @@ class RedirectPlan:
             undo_journal = UndoJournal.reopen(self.journal or "", remaining)
             self._remove_temp_files(self.undone, limits)
         elif not changes:
-            return RedirectReport(outcomes=self.outcomes)
+            return RedirectReport(outcomes=self.outcomes, notes=self.notes)
         else:
             path = os.path.abspath(os.fsdecode(journal or new_journal_path(self.run)))
             # The old content must be on disk before the first file changes (R5).
@@ -285,7 +308,7 @@ class RedirectPlan:
             is_interrupted = True
         finally:
             notes = undo_journal.close()
-        report = RedirectReport(outcomes=outcomes, journal=path, notes=notes)
+        report = RedirectReport(outcomes=outcomes, journal=path, notes=(*self.notes, *notes))
         if is_interrupted:
             raise RedirectInterrupted(report)
         return report
@@ -345,6 +368,23 @@ def _as_tuple(texts: str | ServerName | Iterable[str | ServerName] | None) -> tu
     if texts is None:
         return ()
     return tuple(map(str, [texts] if isinstance(texts, str | ServerName) else texts))
+
+
+def _validate_ini_names(ini_names: Path | Iterable[Path] | None) -> tuple[str, ...]:
+    """Return the file names without duplicates, and reject any that no file could have."""
+    if isinstance(ini_names, str | os.PathLike):
+        ini_names = [ini_names]
+    try:
+        names = tuple(dict.fromkeys(map(os.fsdecode, ini_names or ())))
+    except TypeError:
+        raise ConfigError(f"ini_names must be file names, got {quoted(ini_names)}.") from None
+    for name in names:
+        if not name or not set(name).isdisjoint("/\\*?\0"):
+            raise ConfigError(
+                f"An INI name must be a file name without directories or wildcards, such as"
+                f" 'palclient.ini', got {quoted(name)}."
+            )
+    return names
 
 
 def _validate_edit_arguments(

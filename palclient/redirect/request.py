@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import unicodedata
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -25,6 +26,7 @@ class ServerNameEditOptions:
     port: int | None = None
     old_values: frozenset[str] = frozenset()
     from_hosts: tuple[str, ...] = ()
+    ini_names: tuple[str, ...] = ()
     add: str | None = None
     options: WriteOptions = DEFAULTS
     with_diff: bool = True
@@ -37,6 +39,12 @@ class ServerNameEditOptions:
     def has_filter(self) -> bool:
         """Whether ``--from`` or ``--from-host`` is given."""
         return bool(self.old_values or self.from_hosts)
+
+    def selects_name(self, path: str) -> bool:
+        """Whether ``--ini-name`` is given and selects this file."""
+        return any(
+            normalize_file_name(path) == normalize_file_name(name) for name in self.ini_names
+        )
 
     def matches(self, value: str, *, is_in_old_list: bool = False) -> bool:
         """Return whether a SERVERNAME or a registry value's server entry passes the filters.
@@ -58,6 +66,11 @@ class ServerNameEditOptions:
         if normalize_servername(value) not in self.old_values:
             return False
         return self.old_values != {normalize_servername(str(self.to))}
+
+
+def normalize_file_name(path: str) -> str:
+    """Return a file's name for comparison, ignoring case and macOS's decomposed accents."""
+    return unicodedata.normalize("NFC", os.path.basename(path)).lower()
 
 
 def normalize_servername(text: str) -> str:

@@ -49,6 +49,12 @@ class Advisory(IniWarning):
     """A warning that goes to standard output: Intune treats standard error as a failure."""
 
 
+class OwnershipAdvisory(Advisory):
+    """A warning that the changed entry in ``section`` may belong to another application."""
+
+    section: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Splice:
     """Replace the bytes ``old`` at offset ``start`` of the old file by ``new``."""
@@ -188,6 +194,13 @@ class FileOutcome:
     old: str = ""
     new: str = ""
     warnings: tuple[IniWarning, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnrelatedEntryOutcome(FileOutcome):
+    """The outcome for a file whose SERVERNAME, in ``section``, belongs to another application."""
+
+    section: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from dataclasses import replace
+from collections.abc import Iterable, Iterator
 
 from palclient.errors import IniError
 from palclient.formats.ini import IniDocument, IniEntry, read_ini
@@ -17,7 +16,14 @@ from palclient.redirect.classify import (
 from palclient.redirect.evidence import LazyIniFile, mentions_license
 from palclient.redirect.hosts import contains_host, list_hosts
 from palclient.redirect.request import ServerNameEditOptions
-from palclient.redirect.results import Advisory, FileOutcome, Status, Why, get_error_message
+from palclient.redirect.results import (
+    FileOutcome,
+    OwnershipAdvisory,
+    Status,
+    UnrelatedEntryOutcome,
+    Why,
+    get_error_message,
+)
 from palclient.redirect.salvage import salvage_ini
 from palclient.text.excerpt import format_excerpt
 
@@ -43,8 +49,15 @@ def classify_entries(
     file: LazyIniFile, entries: Iterable[IniEntry], request: ServerNameEditOptions
 ) -> list[EntryClassification]:
     """Classify each SERVERNAME entry of a file."""
+    has_selected_name = request.selects_name(file.name)
     return [
-        classify_entry(file, entry, is_selected=request.selects(entry.value)) for entry in entries
+        classify_entry(
+            file,
+            entry,
+            is_selected=request.selects(entry.value),
+            has_selected_name=has_selected_name,
+        )
+        for entry in entries
     ]
 
 
@@ -110,9 +123,9 @@ def _may_be_client(path: str, target: str, request: ServerNameEditOptions) -> bo
 
 
 def warn_if_ambiguous(
-    file: LazyIniFile, classifications: list[EntryClassification], request: ServerNameEditOptions
-) -> Advisory | None:
-    """Return a warning if a file that will be changed may belong to another application.
+    file: LazyIniFile, classifications: list[EntryClassification]
+) -> Iterator[OwnershipAdvisory]:
+    """Yield a warning for each entry to be changed that may belong to another application.
 
     Each classification says how likely one SERVERNAME entry is to name a license server.
     """
@@ -122,32 +135,38 @@ def warn_if_ambiguous(
     )
     # The only entry is clearly a license setting, and no other program uses this file name.
     if is_single_license_entry and not file.has_third_party_name:
-        return None
-    # Report the first entry with any sign of belonging to another application.
-    suspect = next((other for other in classifications if other.unrelated_evidence), None)
-    if suspect is not None:
-        entry = suspect.entry
-        advice = f"Check it, because {suspect.unrelated_evidence}."
-    elif classification.rule is ClassificationRule.UNKNOWN and not request.has_filter:
-        entry = classification.entry
-        advice = (
-            "If this file belongs to another application, select the clients with --from or"
-            " --from-host."
+        return
+    for candidate in classifications:
+        if candidate.unrelated_evidence:
+            reason = candidate.unrelated_evidence
+        elif not classification.is_license:
+            reason = "the file shows no evidence of licensing"
+        else:
+            continue
+        entry = candidate.entry
+        message = (
+            f"The old value '{format_excerpt(entry.value)}' may not be a license server. Check it,"
+            f" because {reason}."
         )
-    else:
-        return None
-    message = f"The old value '{format_excerpt(entry.value)}' may not be a license server. {advice}"
-    return Advisory(line=entry.line, column=entry.column, message=message)
+        yield OwnershipAdvisory(
+            line=entry.line, column=entry.column, message=message, section=entry.section or ""
+        )
 
 
 def make_unrelated_outcome(path: str, evidence: str, entry: IniEntry | None = None) -> FileOutcome:
     """Return the outcome of a file that belongs to another application."""
     reason = f"{evidence}. To include the file, name it as an argument"
-    outcome = FileOutcome(path=path, status=Status.SKIPPED, why=Why.UNRELATED, reason=reason)
     if entry is None:
-        return outcome
-    reason = f"'{format_excerpt(entry.value)}' is kept: {reason} or select it with --from"
-    return replace(outcome, reason=reason, line=entry.line, old=entry.value)
+        return FileOutcome(path=path, status=Status.SKIPPED, why=Why.UNRELATED, reason=reason)
+    return UnrelatedEntryOutcome(
+        path=path,
+        status=Status.SKIPPED,
+        why=Why.UNRELATED,
+        reason=f"'{format_excerpt(entry.value)}' is kept: {reason} or select it with --from",
+        line=entry.line,
+        old=entry.value,
+        section=entry.section or "",
+    )
 
 
 def _skip_unusable(path: str, problem: str) -> FileOutcome:

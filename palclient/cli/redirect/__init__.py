@@ -7,6 +7,7 @@ This is also the entry point of the single-file tool. The work is done by `palcl
     output           prints the summary, and writes the CSV and JSON reports
     overview         lists the replaced values and the files to review
     overrides        warns about settings that take precedence over the edited files
+    triad_warning    warns when one server replaces a triad
     borrowed_seats   reports seats that are still borrowed from the old servers
 """
 
@@ -48,8 +49,15 @@ from palclient.cli.redirect.overrides import (
     find_remaining_overrides,
     warn_about_overrides,
 )
-from palclient.cli.redirect.overview import list_changes, list_check_findings, list_review_items
+from palclient.cli.redirect.overview import (
+    list_changes,
+    list_check_findings,
+    list_review_items,
+    list_search_gaps,
+    recommend_ini_name,
+)
 from palclient.cli.redirect.path_lists import read_path_list
+from palclient.cli.redirect.triad_warning import warn_about_replaced_triads
 from palclient.errors import ConfigError, TriadUnavailable, explain
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_server_entries
@@ -250,6 +258,7 @@ def _build_plan(
             options.port,
             options.only_from,
             options.from_host,
+            ini_names=options.ini_name,
             add=options.add,
             with_diff=options.dry_run,
             options=write_options,
@@ -258,9 +267,9 @@ def _build_plan(
         if options.registry:
             planned = plan_value_changes(options.registry, request, every_user=options.every_user)
             registry_results = sorted(planned, key=attrgetter("path"))
-        file_results, explicit_paths = plan_files(paths, request, limits, on_progress)
+        file_results, explicit_paths, notes = plan_files(paths, request, limits, on_progress)
         results = (*registry_results, *file_results)
-        plan = RedirectPlan(results=results, run=new_run_id(), options=write_options)
+        plan = RedirectPlan(results=results, run=new_run_id(), options=write_options, notes=notes)
         return plan, explicit_paths.union(result.path for result in registry_results)
 
 
@@ -323,7 +332,7 @@ def _describe_borrowed_seats(
     return describe_old_borrowed_seats(old_values, new_cluster_ids, options.paths)
 
 
-def _list_old_servers(change: FileChange) -> list[str]:
+def _list_old_servers(change: FileChange | FileOutcome) -> list[str]:
     """Return the SERVERNAMEs that a change replaces. A registry value may have several."""
     if not is_value_path(change.path):
         return [change.old]
@@ -370,7 +379,7 @@ def _make_reg(options: argparse.Namespace) -> int:
 def _apply_plan(plan: RedirectPlan, options: argparse.Namespace) -> tuple[RedirectReport, bool]:
     """Apply the plan, unless this is a dry run. Return the report, and True after Ctrl-C."""
     if options.dry_run or options.check:
-        return RedirectReport(outcomes=plan.foreseen()), False
+        return RedirectReport(outcomes=plan.foreseen(), notes=plan.notes), False
     is_undo = options.undo is not None
     journal = options.journal
     if plan.changes and not is_undo:
@@ -411,7 +420,10 @@ def _print_report(
     if options.undo is None:
         overrides = find_remaining_overrides(report.outcomes, options.registry)
     warn_about_overrides(overrides)
+    old_values = chain.from_iterable(map(_list_old_servers, report.of(Status.CHANGED)))
+    triad_warnings = list(warn_about_replaced_triads(old_values, options))
     if options.json:
+        report = replace(report, notes=(*report.notes, *triad_warnings))
         diff = plan.diff() if options.dry_run else None
         print_report_json(report, labels, explicit_paths, diff=diff, overrides=overrides)
         return
@@ -419,7 +431,10 @@ def _print_report(
         print_result(plan.diff().removesuffix("\n"))
     if options.by_machine:
         print_machines(report, labels)
-    overview = _list_overview(report, plan, options)
+    overview = list(_list_overview(report, plan, explicit_paths, options))
+    overview += [f"warning: {warning}" for warning in triad_warnings]
+    # The plan's notes are in the overview, because Intune treats standard error as a failure.
+    report = replace(report, notes=report.notes[len(plan.notes) :])
     print_summary(report, labels, overview, command=options.parser.prog, to_stderr=options.dry_run)
 
 
@@ -434,7 +449,10 @@ def _explain_missing_matches(report: RedirectReport, options: argparse.Namespace
 
 
 def _list_overview(
-    report: RedirectReport, plan: RedirectPlan, options: argparse.Namespace
+    report: RedirectReport,
+    plan: RedirectPlan,
+    explicit_paths: frozenset[str],
+    options: argparse.Namespace,
 ) -> Iterator[str]:
     """Yield the summary lines that list the files to review and the changes made."""
     if options.check:
@@ -443,6 +461,9 @@ def _list_overview(
         yield from list_review_items(report, options.from_host)
         added_paths = frozenset(change.path for change in plan.changes if _adds_key(change))
         yield from list_changes(report, added_paths, is_dry_run=options.dry_run or options.check)
+        if not options.ini_name:
+            yield from recommend_ini_name(report, added_paths - explicit_paths)
+        yield from list_search_gaps(plan.notes)
 
 
 def _adds_key(change: FileChange) -> bool:

@@ -41,6 +41,14 @@ def _add_file_options(group: Any) -> None:
         "'C:\\Users\\*\\app\\*.ini'",
     )
     group.add_argument(
+        "--ini-name",
+        metavar="NAME",
+        type=file_name,
+        action="append",
+        default=[],
+        help="search directories only for files with this name, ignoring case; may be repeated",
+    )
+    group.add_argument(
         "--list",
         metavar="FILE",
         dest="lists",
@@ -200,6 +208,7 @@ def check_usage(options: argparse.Namespace) -> None:
     }
     port = {"--port": options.port}
     has_files = any(files.values())
+    files["--ini-name"] = options.ini_name  # has the same conflicts, but is not enough alone
     uses_registry = any(registry_options.values())
     if options.undo is not None or options.journals:
         write_options = {

@@ -5,46 +5,98 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from palclient.cli.output import pluralize
 from palclient.formats.registry_names import is_value_path
 from palclient.redirect.hosts import matches_host_pattern, parse_host_pattern
-from palclient.redirect.results import Advisory, FileOutcome, RedirectReport, Status, Why
+from palclient.redirect.request import normalize_file_name
+from palclient.redirect.results import (
+    Advisory,
+    FileOutcome,
+    OwnershipAdvisory,
+    RedirectReport,
+    Status,
+    UnrelatedEntryOutcome,
+    Why,
+)
 from palclient.text.excerpt import format_excerpt
 
 MAX_LINES_PER_KIND = 20  # The CSV and JSON reports are not limited.
 FULL_REPORT_HINT = "use --report FILE.csv or --json for the full list"
 
 
-def list_review_items(report: RedirectReport, from_hosts: Iterable[str]) -> Iterator[str]:
-    """Yield summary lines for the files skipped as unrelated, and for warnings to review.
+class _ReviewItem(NamedTuple):
+    """A message about one file. ``section`` is empty unless it concerns a particular entry."""
 
-    Skipped files that name one of the old servers (``from_hosts``) are listed in full. The other
-    lists are truncated, with unusual files sorted first so that they remain visible.
-    """
-    patterns = list(map(parse_host_pattern, from_hosts))
-    with_old_server: list[FileOutcome] = []
-    other_skipped: list[FileOutcome] = []
-    for outcome in report.outcomes:
-        if outcome.why is Why.UNRELATED:
-            if any(matches_host_pattern(outcome.old, pattern) for pattern in patterns):
-                with_old_server.append(outcome)
-            else:
-                other_skipped.append(outcome)
-    # Any of these may be a license client that stops working when the old servers shut down.
-    for outcome in _sort_rare_first(with_old_server):
-        yield f"skipped: {outcome.path}: {outcome.reason}"
-    lines = [f"{outcome.path}: {outcome.reason}" for outcome in _sort_rare_first(other_skipped)]
-    yield from _truncate_lines("skipped", lines)
+    path: str
+    section: str
+    text: str
+    is_important: bool  # never truncated, and preferred as its group's example
+
+
+def list_review_items(report: RedirectReport, from_hosts: Iterable[str]) -> Iterator[str]:
+    """Yield summary lines for the files skipped as unrelated, and for warnings to review."""
+    yield from _format_groups("skipped", _list_unrelated(report, from_hosts))
     for status in (Status.SKIPPED, Status.CHANGED):
-        with_warnings = (outcome for outcome in report.of(status) if outcome.warnings)
-        advisories = [
-            f"{outcome.path}, line {warning.line}: {warning.message}"
-            for outcome in _sort_rare_first(with_warnings)
-            for warning in outcome.warnings
-            if isinstance(warning, Advisory)
-        ]
-        yield from _truncate_lines("warning", advisories)
+        yield from _format_groups("warning", _list_advisories(report.of(status)))
+
+
+def _list_unrelated(report: RedirectReport, from_hosts: Iterable[str]) -> Iterator[_ReviewItem]:
+    patterns = list(map(parse_host_pattern, from_hosts))
+    unrelated = (outcome for outcome in report.outcomes if outcome.why is Why.UNRELATED)
+    for outcome in _sort_rare_first(unrelated):
+        section = outcome.section if isinstance(outcome, UnrelatedEntryOutcome) else ""
+        # Such a file may be a license client that stops working when the old servers shut down.
+        has_old_server = any(matches_host_pattern(outcome.old, pattern) for pattern in patterns)
+        text = f"{outcome.path}: {outcome.reason}"
+        yield _ReviewItem(outcome.path, section, text, is_important=has_old_server)
+
+
+def _list_advisories(outcomes: Iterable[FileOutcome]) -> Iterator[_ReviewItem]:
+    for outcome in _sort_rare_first(outcome for outcome in outcomes if outcome.warnings):
+        for warning in outcome.warnings:
+            text = warning.at(outcome.path)
+            if isinstance(warning, OwnershipAdvisory):
+                yield _ReviewItem(outcome.path, warning.section, text, is_important=True)
+            elif isinstance(warning, Advisory):
+                yield _ReviewItem(outcome.path, "", text, is_important=False)
+
+
+def _format_groups(kind: str, items: Iterable[_ReviewItem]) -> Iterator[str]:
+    """Yield one line per file name and section, with a count and an example."""
+    groups = defaultdict[tuple[str, str], list[_ReviewItem]](list)
+    for item in items:
+        groups[normalize_file_name(item.path), item.section.lower()].append(item)
+    other_lines = []
+    for group in groups.values():
+        example = max(group, key=lambda item: item.is_important)
+        label = os.path.split(example.path)[1]
+        if example.section:
+            label += f" [{format_excerpt(example.section)}]"
+        count = len({item.path for item in group})
+        extent = f"({count} files), such as" if count > 1 else "(1 file),"
+        line = f"{label} {extent} {example.text}"
+        if example.is_important:
+            yield f"{kind}: {line}"
+        else:
+            other_lines.append(line)
+    yield from _truncate_lines(kind, other_lines)
+
+
+def recommend_ini_name(report: RedirectReport, added_paths: frozenset[str]) -> Iterator[str]:
+    """Yield a recommendation if a search changed files that may not be license clients'.
+
+    ``added_paths`` are the searched files that had no SERVERNAME before.
+    """
+    warnings = (warning for outcome in report.of(Status.CHANGED) for warning in outcome.warnings)
+    if added_paths or any(isinstance(warning, OwnershipAdvisory) for warning in warnings):
+        yield "note: To leave other applications' files alone, select yours with --ini-name NAME."
+
+
+def list_search_gaps(notes: Sequence[str]) -> Iterator[str]:
+    """Yield summary lines for a plan's notes, which the CSV report does not contain."""
+    return _truncate_lines("warning", notes, hint="use --json for the full list")
 
 
 def list_changes(
@@ -63,11 +115,10 @@ def list_changes(
     yield from _truncate_lines("would replace" if is_dry_run else "replaced", lines)
 
     added = (outcome for outcome in changed if outcome.path in added_paths)
-    lines = [
-        f"{os.path.split(group[0].path)[1]} {_describe_group(group)}"
-        for group in _group_by(added, _get_file_name)
-    ]
-    yield from _truncate_lines("would add SERVERNAME" if is_dry_run else "added SERVERNAME", lines)
+    kind = "would add SERVERNAME" if is_dry_run else "added SERVERNAME"
+    # Not truncated, because any of these may belong to another application.
+    for group in _group_by(added, _get_file_name):
+        yield f"{kind}: {os.path.split(group[0].path)[1]} {_describe_group(group)}"
 
 
 def list_check_findings(report: RedirectReport) -> Iterator[str]:
@@ -102,7 +153,7 @@ def _describe_group(group: Sequence[FileOutcome]) -> str:
 
 
 def _get_file_name(outcome: FileOutcome) -> str:
-    return os.path.split(outcome.path)[1].lower()
+    return normalize_file_name(outcome.path)
 
 
 def _group_by(
@@ -129,7 +180,7 @@ def _sort_rare_first(outcomes: Iterable[FileOutcome]) -> list[FileOutcome]:
     return [outcome for _, outcome in sorted(ranked, key=lambda pair: pair[0])]
 
 
-def _truncate_lines(kind: str, lines: Sequence[str]) -> Iterator[str]:
+def _truncate_lines(kind: str, lines: Sequence[str], hint: str = FULL_REPORT_HINT) -> Iterator[str]:
     yield from (f"{kind}: {line}" for line in lines[:MAX_LINES_PER_KIND])
     if len(lines) > MAX_LINES_PER_KIND:
-        yield f"{kind}: {len(lines) - MAX_LINES_PER_KIND} more: {FULL_REPORT_HINT}"
+        yield f"{kind}: {len(lines) - MAX_LINES_PER_KIND} more: {hint}"

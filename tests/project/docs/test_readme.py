@@ -34,5 +34,8 @@ def test_the_message_about_semicolons():
 def test_the_redirect():
     (ini := Path("clients/pc1", NAME)).parent.mkdir(parents=True)
     ini.write_text(shown("[License]"))
-    assert cli.main(shlex.split(shown("palclient redirect"))[1:]) == 0
+    other = ini.with_name("upload.ini")
+    other.write_text("[FTP]\nServerName=lic1\n")
+    assert cli.main(shlex.split(shown("palclient redirect").replace("\\\n", ""))[1:]) == 0
+    assert other.read_text() == "[FTP]\nServerName=lic1\n"
     assert str(find_servername(ini=ini).servername) == "27000@new1,27000@new2,27000@new3"

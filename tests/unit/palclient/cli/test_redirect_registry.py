@@ -302,3 +302,10 @@ def test_new_filter_applies_to_registry_values(filters):
 
     change = plan_value_change(NAME, NAME, "1@a;1@test", ExcludeTestServer(port=7, **filters))
     assert change.new == "7@a;1@test"
+
+
+def test_ini_name_does_not_filter_registry_values(registry, capsys):
+    registry[KEYS[0]][NAME] = TRIAD
+    assert redirect("--ini-name", "Cam.ini", "--from-host", "b", to="1@new") == 0
+    assert registry.read(KEYS[0])[NAME] == "1@new"
+    assert f'--registry {NAME} --from "{TRIAD}" --to "1@a,1@new,1@c"' in capsys.readouterr().out

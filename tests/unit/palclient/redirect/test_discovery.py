@@ -51,10 +51,14 @@ def test_the_prefix_of_long_paths_is_no_machine() -> None:
 def test_a_junction_is_skipped_like_a_link(tag: int, *, is_searched: bool) -> None:
     """R1: Python calls it a folder. Other reparse points, such as OneDrive's, are no links."""
     entry = SimpleNamespace(
-        name="below", is_dir=lambda **_: True, stat=lambda **_: SimpleNamespace(st_reparse_tag=tag)
+        name="below",
+        is_symlink=lambda: False,
+        is_dir=lambda **_: True,
+        stat=lambda **_: SimpleNamespace(st_reparse_tag=tag),
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.platform", "win32")
         patch.setattr(os, "scandir", lambda _: nullcontext([entry]))
         found = visit_path(CandidatePath(order=0, path="", parts=("**", "x.ini")), Mock())
     assert ("below" in [one.path for one in found.candidates]) is is_searched
+    assert found.links == (() if is_searched else ("below",))

@@ -95,7 +95,7 @@ def test_a_workstation_is_classified(folder, encoding):
     plan = plan_redirect(folder, to=NEW)
     assert names(plan.changes) == {*CLIENTS, *UNKNOWN}
     assert names(each for each in plan.outcomes if each.why is Why.UNRELATED) == {*UNRELATED}
-    assert names(each for each in plan.changes if "--from" in str(each.warnings)) == {*UNKNOWN}
+    assert names(each for each in plan.changes if "no evidence" in str(each.warnings)) == {*UNKNOWN}
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,6 @@ def test_every_kind_of_edit_skips_unrelated_files(edit):
         "pc/*.ini",
         "**/*.ini",
         "--list list",
-        "pc --from db1.example",
     ],
 )
 def test_a_selected_file_is_changed_without_a_warning(redirect, words):
@@ -142,6 +141,8 @@ def test_a_data_source_named_after_licenses_is_not_changed_silently(redirect):
 def judge(text, name="app.ini", **filters):
     Path("pc", name).write_bytes(text.encode() if isinstance(text, str) else text)
     (outcome,) = plan_redirect("pc", to=NEW, **filters).foreseen()
+    if "no evidence" in str(outcome.warnings):
+        return "ambiguous"
     return "warned" if outcome.warnings else outcome.status.value
 
 
@@ -156,7 +157,7 @@ def judge(text, name="app.ini", **filters):
         ("license.ini", "[A]\nSERVERNAME=lic1\nDatabase=b", "warned", "warned"),
         ("app.ini", "[A]\nSERVERNAME=lic1\nDatabase=b", "skipped", "warned"),
         ("app.ini", "[A]\nSERVERNAME=Main Server lic1", "skipped", "warned"),
-        ("app.ini", "[A]\nSERVERNAME=lic1", "warned", "changed"),
+        ("app.ini", "[A]\nSERVERNAME=lic1", "ambiguous", "ambiguous"),
     ],
 )
 def test_the_rules_also_apply_with_from_host(name, text, unfiltered, selected):
@@ -172,7 +173,7 @@ def test_the_rules_also_apply_with_from_host(name, text, unfiltered, selected):
     ],
 )
 def test_a_value_that_can_name_a_server_is_not_skipped(value):
-    assert judge(f"[Main]\nSERVERNAME={value}") == "warned"
+    assert judge(f"[Main]\nSERVERNAME={value}") == "ambiguous"
 
 
 @pytest.mark.parametrize(
@@ -189,8 +190,8 @@ def test_a_value_that_cannot_name_a_server_is_skipped(value):
         ("Port=1433\nMailHost=mx1", "skipped"),
         ("Database=erp\nSmtpServer=mx1", "warned"),
         ("SmtpPort=25\nDbHost=db1", "skipped"),
-        ("Port=587\nSmtpServer=mx1", "changed"),
-        ("Database=erp\nUID=sa\nPort=1433\nDbHost=db1", "changed"),
+        ("Port=587\nSmtpServer=mx1", "ambiguous"),
+        ("Database=erp\nUID=sa\nPort=1433\nDbHost=db1", "ambiguous"),
     ],
 )
 def test_a_host_key_only_accounts_for_the_keys_of_its_own_service(keys, result):
@@ -291,11 +292,13 @@ def test_a_diff_hides_passwords(line, shown):
 def test_the_summary_precedes_the_counts_on_standard_output(redirect):
     write({"odbc.ini": ODBC, "Cam.ini": UNKNOWN["Cam.ini"], "short.ini": CLIENTS["short.ini"]})
     code, out, err = redirect("pc")
-    skipped, warning, replaced, counts, _ = out.replace(os.sep, "/").splitlines()
+    skipped, warning, replaced, _, counts, _ = out.replace(os.sep, "/").splitlines()
     assert (code, err, read("odbc.ini")) == (0, "Journal: journal\n", ODBC)
-    assert skipped.startswith("skipped: pc/odbc.ini: 'db1.example' is kept")
+    assert skipped.startswith(
+        "skipped: odbc.ini [Sales] (1 file), pc/odbc.ini: 'db1.example' is kept"
+    )
     assert skipped.endswith("name it as an argument or select it with --from")
-    assert warning.startswith("warning: pc/Cam.ini, line 2: The old value 'lic1' ")
+    assert warning.startswith("warning: Cam.ini [Network] (1 file), pc/Cam.ini, line 2: The old")
     assert replaced == "replaced: 'lic1' (2 files, such as pc/Cam.ini)"
     assert counts.startswith("3 files: 2 changed, 0 already right, 1 skipped")
     code, out, err = redirect("pc", "--check")
@@ -307,7 +310,9 @@ def test_the_summary_is_bounded_and_keeps_the_odd_file(redirect):
     write({f"license{number}.ini": f"[A]\nSERVERNAME=h{number}" for number in range(30)})
     write({"web.ini": "[Main]\nServerName=www\x1b[2J\n"})
     _, out, _ = redirect("pc", "--check")
-    assert len(out.splitlines()) == 3 * 21 + 1
+    assert out.count("needs a change: ") == 21
+    assert out.count("would replace: ") == 21
+    assert out.count("warning: ") == 31
     assert "web.ini, line 2: The old value 'www\\x1b[2J'" in out
 
 
@@ -324,7 +329,8 @@ def test_check_names_the_files_behind_its_exit_code(redirect, text, code, kind):
     write({"a.ini": text, "b.ini": text})
     result, out, _ = redirect("pc", "--check", "--from-host", "lic1")
     assert result == code
-    assert all(f"{kind}: {Path('pc', name)}" in out for name in ("a.ini", "b.ini"))
+    findings = "".join(line for line in out.splitlines() if line.startswith(f"{kind}: "))
+    assert all(str(Path("pc", name)) in findings for name in ("a.ini", "b.ini"))
 
 
 def test_add_extends_only_files_that_may_be_clients(redirect):

@@ -1,0 +1,134 @@
+"""What a redirect tells the administrator to review."""
+
+import json
+import os
+import shlex
+from pathlib import Path
+
+import pytest
+
+from palclient.cli import main
+from palclient.redirect import plan_redirect, search_gaps
+from palclient.redirect.worker_pool import TimeoutResult
+from tests.support.redirect_fleet import CLIENT, NEW, SCANNER, write_file
+
+TRIAD = "6200@elm,6200@oak,6200@ash"
+needs_symlinks = pytest.mark.skipif(os.name != "posix", reason="POSIX only: symbolic links")
+
+
+@pytest.fixture
+def redirect(tmp_path, monkeypatch, capsys):
+    """Run a successful redirect of ``pcs``, and return both output streams."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(*arguments, to=NEW):
+        assert main(["redirect", "pcs", *arguments, "--to", to, "--journal", "journal"]) == 0
+        out, err = capsys.readouterr()
+        if "--dry-run" in arguments:
+            return out + err
+        assert err in {"", "Journal: journal\n"}
+        return out
+
+    return run
+
+
+def find_lines(output, kind):
+    return [line.replace(os.sep, "/") for line in output.splitlines() if line.startswith(kind)]
+
+
+@pytest.mark.parametrize(
+    "arguments", ["", "--from-host lic1", "--from lic1", "--ini-name scan.ini", "--dry-run"]
+)
+def test_changes_without_evidence_are_grouped_by_name_and_section(redirect, arguments):
+    write_file("pcs/a/client.ini")
+    write_file("pcs/a/scan.ini", SCANNER)
+    write_file("pcs/b/SCAN.INI", SCANNER.upper() + "[FTP]\nServerName=lic1\n")
+    output = redirect(*arguments.split())
+    scanner, ftp = find_lines(output, "warning")
+    assert scanner.startswith("warning: scan.ini [Scanner] (2 files), such as pcs/a/scan.ini, ")
+    assert ftp.startswith("warning: SCAN.INI [FTP] (1 file), pcs/b/SCAN.INI, line 4: ")
+    assert output.count("--ini-name") == (0 if "--ini-name" in arguments else 1)
+
+
+def test_unrelated_file_selected_by_value_is_named(redirect):
+    file = write_file("pcs/odbc.ini", "[Sales]\nServername=db1\n")
+    assert "warning: odbc.ini [Sales]" in redirect("--from", "db1")
+    assert NEW in file.read_text()
+
+
+def test_skipped_files_are_grouped_with_old_server_as_example(redirect):
+    write_file("pcs/client.ini")
+    for machine, host in enumerate(["db1", "lic1", "lic1", "db2"]):
+        write_file(f"pcs/{machine}/odbc.ini", f"[Sales]\nServername={host}\n")
+    write_file("pcs/odbc.ini", "[Stock]\nServername=db1\n")
+    output = redirect("--from-host", "lic1")
+    sales, stock = find_lines(output, "skipped")
+    assert sales.startswith("skipped: odbc.ini [Sales] (4 files), such as pcs/1/odbc.ini: 'lic1'")
+    assert stock.startswith("skipped: odbc.ini [Stock] (1 file)")
+    assert "--ini-name" not in output
+    assert len(json.loads(redirect("--json"))["files"]) == 6
+
+
+@pytest.mark.parametrize(
+    "value", [TRIAD, TRIAD.replace(",", "; "), TRIAD.replace(",", " "), f"{TRIAD} ; main site"]
+)
+def test_suggested_command_replaces_one_triad_member(redirect, value):
+    text = f"[License]\nSERVERNAME={value}\n"
+    clients = [write_file(f"pcs/{machine}/My Cam.ini", text) for machine in "ab"]
+    other = write_file("pcs/other.ini", text)
+    output = redirect("--from-host", "oak", "--ini-name", "my cam.ini", "--dry-run", to="6200@yew")
+    (warning,) = find_lines(output, "warning: --to")
+    command = shlex.split(warning.partition("use: ")[2])
+    assert main([*command[command.index("redirect") :], "--journal", "journal"]) == 0
+    for client in clients:
+        assert client.read_text() == "[License]\nSERVERNAME=6200@elm,6200@yew,6200@ash\n"
+    assert other.read_text() == text
+
+
+def test_suggested_command_omits_value_with_shell_syntax(redirect):
+    write_file("pcs/Cam.ini", f'[License]\nSERVERNAME={TRIAD} ; "$HOME" & more\n')
+    assert '--from "OLD_VALUE"' in redirect("--from-host", "oak", "--dry-run", to="6200@yew")
+
+
+@pytest.mark.parametrize("host, to", [("*", "6200@yew"), ("oak", "6200@elm")])
+def test_triad_warning_has_no_command_without_one_new_member(redirect, host, to):
+    write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={TRIAD}\n")
+    (note,) = json.loads(redirect("--from-host", host, "--json", to=to))["notes"]
+    assert note.endswith("undo this run and list all three servers in --to.")
+
+
+@pytest.mark.parametrize("old, new", [(TRIAD, NEW), ("6200@oak", "6200@yew"), ("6200@oak", NEW)])
+def test_no_triad_warning_unless_three_servers_become_one(redirect, old, new):
+    write_file("pcs/Cam.ini", f"[License]\nSERVERNAME={old}\n")
+    assert "warning:" not in redirect("--from-host", "oak", to=new)
+
+
+@needs_symlinks
+def test_only_links_out_of_searched_trees_are_named(redirect):
+    write_file("mount/pc1/Cam.ini")
+    Path("pcs").symlink_to("mount")
+    outside = write_file("mount2/Cam.ini")
+    links = {"App": "../mount2", "in": "pc1", "top": ".", "loop": "loop", "file": f"../{outside}"}
+    for name, target in links.items():
+        Path("pcs", name).symlink_to(target)
+    (warning,) = find_lines(redirect(), "warning")
+    assert warning.startswith("warning: pcs/App was not searched")
+    assert outside.read_text() == CLIENT
+    assert len(json.loads(redirect("--check", "--json"))["notes"]) == 1
+    assert "warning:" not in redirect("pcs/App")
+
+
+@needs_symlinks
+def test_unresponsive_link_does_not_fail_run(redirect, monkeypatch):
+    client = write_file("pcs/Cam.ini")
+    Path("pcs/App").symlink_to("../offline")
+    timeout = TimeoutResult(was_attempted=True)
+    monkeypatch.setattr(search_gaps, "_resolve_directory", lambda _: timeout)
+    assert "link to a location that does not respond" in redirect()
+    assert NEW in client.read_text()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+def test_diff_shows_non_ascii_comments(tmp_path, encoding):
+    (tmp_path / "Cam.ini").write_text(f"; Büro Århus\x9b\n{CLIENT}", encoding=encoding)
+    assert "\n ; Büro Århus\\x9b\n" in plan_redirect(tmp_path, to=NEW).diff()
