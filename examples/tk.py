@@ -29,11 +29,11 @@ SKETCH = Product(
 
 def main(servers: str = "", *keys: str) -> None:
     """Run a text editor that is read-only unless its lease is valid."""
-    install_signal_handlers()
     if sys.platform == "win32":
         # Call this before creating a window, or it will be blurry on high-DPI screens.
         ctypes.windll.shcore.SetProcessDpiAwareness(1)
     root = tk.Tk()
+    install_signal_handlers()  # after Tk(), which replaces the handlers on macOS
     if sys.platform == "linux":
         ttk.Style().theme_use("clam")
     text = tk.Text(root, state="disabled")

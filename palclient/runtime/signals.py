@@ -28,7 +28,11 @@ from palclient.platforms.main_thread import (
     terminate_with_signal,
     wake_tk,
 )
-from palclient.platforms.native_signals import has_native_handler
+from palclient.platforms.native_signals import (
+    find_exiting_handler,
+    has_native_handler,
+    restore_native_handler,
+)
 from palclient.runtime.process_exit import TOTAL_EXIT_TIMEOUT_S, close_all, resume_callbacks
 
 # Windows has no SIGHUP; its SIGBREAK is Ctrl-Break.
@@ -52,8 +56,11 @@ def install_signal_handlers() -> None:
     Ctrl-C raises KeyboardInterrupt as usual, even in an idle Tk main loop. An idle Qt event loop
     cannot raise it, so there Ctrl-C releases the seats and terminates the process.
 
-    Ignored signals (as under nohup) and handlers installed in C (as by SDL or GLib) are left alone.
-    Call this after the application has installed its own handlers. Repeated calls have no effect.
+    The handlers of ncurses and of Tk on macOS, which exit, run after the seats are released. Other
+    handlers installed in C (as by SDL or GLib) and ignored signals (as under nohup) are left alone.
+
+    Call this after creating the toolkit's application and installing your own handlers, but before
+    ``faulthandler.register(..., chain=True)``. Repeated calls are harmless.
 
     Raises:
         ConfigError: Called from outside the main thread.
@@ -64,6 +71,9 @@ def install_signal_handlers() -> None:
             " install_signal_handlers there when the application starts."
         )
     for signum in _list_termination_signals():
+        _replace_exiting_handler(signum)
+        if has_native_handler(signum):
+            continue
         previous = signal.getsignal(signum)
         if previous in (None, signal.SIG_IGN) or isinstance(previous, SeatReleaseSignalHandler):
             continue
@@ -78,9 +88,21 @@ def install_signal_handlers() -> None:
 
 
 def _list_termination_signals() -> list[int]:
-    """Return the termination signals of this platform, except those that a C library handles."""
-    signums = [getattr(signal, name) for name in SIGNAL_NAMES if hasattr(signal, name)]
-    return [signum for signum in signums if not has_native_handler(signum)]
+    """Return the termination signals of this platform."""
+    return [getattr(signal, name) for name in SIGNAL_NAMES if hasattr(signal, name)]
+
+
+def _replace_exiting_handler(signum: int) -> None:
+    """Take over a signal if its C handler would exit without releasing the seats."""
+    address = find_exiting_handler(signum)
+    if address is None:
+        return
+    python_handler = signal.getsignal(signum)
+    if signum == signal.SIGINT and callable(python_handler):
+        # Tk has displaced the handler that raises KeyboardInterrupt.
+        signal.signal(signum, python_handler)
+    else:
+        signal.signal(signum, SeatReleaseSignalHandler(signum, None, exiting_handler=address))
 
 
 @contextmanager
@@ -109,7 +131,7 @@ def postpone_interruptions() -> Iterator[None]:
                 never_raises = (
                     isinstance(handler, SeatReleaseSignalHandler) and handler.terminates_process
                 )
-                if callable(handler) and not never_raises:
+                if callable(handler) and not never_raises and not has_native_handler(signum):
                     wrapper = partial(call_and_defer, handler)
                     replacements.append((signum, handler, wrapper))
                     signal.signal(signum, wrapper)
@@ -188,10 +210,16 @@ def _consume_flag(flag: list[bool]) -> bool:
 
 
 class SeatReleaseSignalHandler:
-    """A signal handler that releases all seats, then calls the previous handler."""
+    """A signal handler that releases all seats, then calls the previous handler.
 
-    def __init__(self, signum: int, previous_handler: Handler | None) -> None:
+    ``exiting_handler`` is the address of a C handler to run instead of the default action.
+    """
+
+    def __init__(
+        self, signum: int, previous_handler: Handler | None, exiting_handler: int | None = None
+    ) -> None:
         self._previous_handler = previous_handler
+        self._exiting_handler = exiting_handler
         # With no previous handler to call, it terminates the process and never raises.
         self.terminates_process = previous_handler is None
         self._release = SeatReleaseTask(signum)
@@ -203,7 +231,10 @@ class SeatReleaseSignalHandler:
         if not has_released_seats:
             return  # Timed out. The signal is sent again when the release finishes.
         if self._previous_handler is None:
-            signal.signal(signum, signal.SIG_DFL)
+            if self._exiting_handler is None:
+                signal.signal(signum, signal.SIG_DFL)
+            else:
+                restore_native_handler(signum, self._exiting_handler)
             signal.raise_signal(signum)
             return
         # The signal thread may have noticed the signal only now. Tell it again that the signal is
@@ -224,7 +255,10 @@ class SeatReleaseSignalHandler:
         if _signal_watcher.is_handled_within(HANDLER_TIMEOUT_S):
             return
         release.run()
-        if self.terminates_process:
+        if self._exiting_handler is not None:
+            restore_native_handler(signum, self._exiting_handler)
+            os.kill(os.getpid(), signum)
+        elif self.terminates_process:
             terminate_with_signal(signum)
         else:
             wake_tk()  # Let an idle Tk loop run the application's handler.

@@ -1,0 +1,137 @@
+"""``install_signal_handlers()`` with C handlers that exit without running Python code."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.processes import Child
+from tests.support.servers import PalServer
+
+termios = pytest.importorskip("termios", reason="POSIX only: signals")
+
+pytestmark = pytest.mark.long
+
+APPLICATION = """
+import ctypes, faulthandler, os, signal, sys, time, palclient
+from palclient.runtime.signals import postpone_interruptions
+
+def wait_in_python():
+    print("ready")
+    for _ in range(1200):
+        time.sleep(0.05)
+
+def wait_in_c():
+    ctypes.CDLL(None).system(b"echo ready >&%d; read line" % sys.stdout.fileno())
+
+# Background jobs start with these signals ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+{setup}
+palclient.install_signal_handlers()
+with postpone_interruptions():
+    lease = palclient.checkout("F")
+try:
+    {wait}
+except KeyboardInterrupt:
+    print("interrupted")
+"""
+
+CURSES = """
+import curses
+sys.stdout = open(os.dup(1), "w", buffering=1)
+os.set_inheritable(sys.stdout.fileno(), True)
+os.dup2(os.open({terminal!r}, os.O_RDWR | os.O_NOCTTY), 1)
+curses.initscr()
+curses.cbreak()
+"""
+
+# Like Tk on macOS, this library replaces all existing handlers.
+LIBRARY_SOURCE = """
+#include <signal.h>
+#include <unistd.h>
+static void handle(int signum) { _exit(42); }
+void install(void) { signal(SIGINT, handle); signal(SIGHUP, handle); signal(SIGTERM, handle); }
+"""
+
+
+@pytest.fixture
+def server(tmp_path):
+    with PalServer(tmp_path) as server:
+        server.write_license(F="permanent 1")
+        yield server.start()
+
+
+@pytest.fixture
+def terminal():
+    controller_fd, terminal_fd = os.openpty()
+    yield terminal_fd
+    os.close(terminal_fd)
+    os.close(controller_fd)
+
+
+def start_application(server, setup, wait="wait_in_python()"):
+    environment = {"PALCLIENT_SERVERNAME": server.servername, "TERM": "vt100"}
+    return Child(APPLICATION.format(setup=setup, wait=wait), environment=environment)
+
+
+def build_library(path):
+    """Compile `LIBRARY_SOURCE`, and return the statement that installs its handlers."""
+    if shutil.which("cc") is None:
+        pytest.skip("needs a C compiler")
+    command = ["cc", "-shared", "-fPIC", "-o", path, "-x", "c", "-"]
+    subprocess.run(command, input=LIBRARY_SOURCE, text=True, check=True, timeout=120)
+    return f"ctypes.CDLL({str(path)!r}).install()"
+
+
+def stop_with_signal(child, signum):
+    child.wait_for("ready")
+    child.process.send_signal(signum)
+    return child.end()
+
+
+@pytest.mark.skipif("_curses" in sys.builtin_module_names, reason="ncurses is linked statically")
+@pytest.mark.parametrize("wait", ["wait_in_python()", "wait_in_c()"])
+def test_sigterm_in_curses_releases_seat_and_restores_terminal(server, terminal, wait):
+    original_modes = termios.tcgetattr(terminal)
+    with start_application(server, CURSES.format(terminal=os.ttyname(terminal)), wait) as child:
+        child.wait_for("ready")
+        assert termios.tcgetattr(terminal) != original_modes
+        child.process.terminate()
+        exit_code = child.process.wait(60)
+        child.process.stdin.close()  # Ends the shell of wait_in_c().
+    assert exit_code == 1
+    assert server.pool()["in_use"] == 0
+    assert termios.tcgetattr(terminal) == original_modes
+
+
+@pytest.mark.parametrize("name", ["Tk", "libtk8.6.dylib", "libtcl9tk9.0.dylib"])
+def test_tk_handler_runs_after_seat_is_released(server, tmp_path, name):
+    with start_application(server, build_library(tmp_path / name)) as child:
+        assert stop_with_signal(child, signal.SIGHUP) == 42
+    assert server.pool()["in_use"] == 0
+
+
+def test_ctrl_c_raises_keyboard_interrupt_despite_tk_handler(server, tmp_path):
+    with start_application(server, build_library(tmp_path / "Tk")) as child:
+        assert stop_with_signal(child, signal.SIGINT) == 0
+    assert child.said == ["ready", "interrupted"]
+    assert server.pool()["in_use"] == 0
+
+
+def test_unknown_handler_is_left_alone_when_curses_is_imported(server, tmp_path):
+    setup = "import curses; " + build_library(tmp_path / "libtkgame.so")
+    with start_application(server, setup) as child:
+        assert stop_with_signal(child, signal.SIGTERM) == 42
+    assert server.pool()["in_use"] == 1
+
+
+def test_faulthandler_registered_afterwards_chains_to_seat_release(server):
+    wait = "faulthandler.register(signal.SIGTERM, chain=True); wait_in_python()"
+    with start_application(server, "", wait) as child:
+        assert stop_with_signal(child, signal.SIGTERM) == -signal.SIGTERM
+    assert "wait_in_python" in child.complained
+    assert server.pool()["in_use"] == 0
