@@ -232,7 +232,7 @@ def _list_misnamed_options(expected: Path, known_paths: Sequence[str]) -> list[P
     similar = re.compile(rf"{re.escape(expected.stem)}(?![\w-]).*opt|[^.].*\.opt\Z", re.IGNORECASE)
     candidates = [
         path
-        for path in sorted(expected.parent.iterdir())
+        for path in sorted(expected.parent.iterdir(), key=str)
         if similar.match(path.name)
         and not _is_directory(path)
         and not _is_same_file_as_any(path, known_paths)
