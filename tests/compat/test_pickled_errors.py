@@ -1,22 +1,16 @@
 """Errors can be pickled by one version and loaded by another, as Dask, Ray and process pools do."""
 
-import json
 from collections import defaultdict
+from functools import partial
 
 import pytest
 
-from tests.compat.releases import RELEASES, TODAY, home, released
+from tests.compat.pickles import exchange_pickles
+from tests.compat.releases import RELEASES, TODAY, released
 
 pytestmark = pytest.mark.real
 
-
-def run(source, folder, other_output=None):
-    """Return what a version has pickled, and what it loads from another version's output."""
-    arguments = []
-    if other_output:
-        (folder / "other.json").write_text(json.dumps(other_output))
-        arguments.append("other.json")
-    return json.loads(source.run("pickled_errors", *arguments, cwd=folder, **home(folder)))
+run = partial(exchange_pickles, "pickled_errors")
 
 
 @pytest.fixture(scope="module")

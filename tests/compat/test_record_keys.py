@@ -184,9 +184,7 @@ STORED_NAMES = [
 ]
 
 # Dict keys of the latest release that only named private attributes.
-PRIVATE_KEYS = set(
-    "license_of_0_3 coming_lines closed one_family remarks _digest _member _public".split()
-)
+PRIVATE_KEYS = set()
 
 INI_KEYS = (
     "license state-dir options listen ttl server-key access-keys tls-cert tls-key allow-plain"

@@ -15,8 +15,11 @@ if palclient.__version__ == "0.5.0":
 elif palclient.__version__ == "0.6.0":
     from palclient.keys import kept_keys
     from palclient.keys.keyring import Keyring
-else:
+elif palclient.__version__ == "0.7.0":
     from palclient.client.local import kept_keys
+    from palclient.keys.keyring import Keyring
+else:
+    from palclient.client.sources.local import key_store as kept_keys
     from palclient.keys.keyring import Keyring
 
 license_file, uuid, *deactivated = sys.argv[1:]

@@ -88,7 +88,7 @@ def signed_license():
 
 def borrowed_seat():
     """A signed seat of a fixed owner."""
-    from palclient.client.loans import files
+    from palclient.client.sources.borrowed import files
 
     files.read_machine_id = lambda: "machine"
     files.read_user_id = lambda: "user"

@@ -4,6 +4,7 @@ Run it once, after ``store.py``: ``python -m tests.compat.programs.store_keyed_t
 The private keys that it stores are made for this triad alone.
 """
 
+import json
 import shutil
 import sys
 import tempfile
@@ -11,11 +12,35 @@ from pathlib import Path
 
 from tests.compat.releases import STORED, released
 from tests.compat.servers import attempt, install
-from tests.support.etcd.cluster import ETCD
+from tests.support.etcd.cluster import ETCD, encoded
 from tests.support.etcd.embedded import wait_until_whole
 from tests.support.etcd.keyed_triad import KeyTriad
+from tests.support.etcd.triad import LIMIT_S
+from tests.support.processes import wait_until
 
 source, target = released(sys.argv[1]), STORED / sys.argv[1] / "keyed"
+
+
+def store_checkpoints(triad, node, folder):
+    """Store ``checkpoints.json``, and etcd's response for the same keys at the same revision."""
+    (member_dir,) = node.state.glob("etcd/*/member")
+    path = member_dir.with_name("checkpoints.json")
+
+    def has_all_checkpoints():
+        return path.exists() and len(json.loads(path.read_text())["checkpoints"]) == 3
+
+    wait_until(has_all_checkpoints, "each server has written a checkpoint", LIMIT_S)
+    shutil.copy(path, folder)
+    saved = json.loads((folder / path.name).read_text())
+    response = triad.ask_member(
+        node,
+        "kv/range",
+        key=encoded(saved["prefix"] + "checkpoints/"),
+        range_end=encoded(saved["prefix"] + "checkpoints0"),
+        revision=saved["revision"],
+    )
+    (target / "etcd-checkpoints.json").write_text(json.dumps(response, indent=1) + "\n")
+
 
 target.mkdir()
 with tempfile.TemporaryDirectory() as scratch, KeyTriad(Path(scratch)) as triad:
@@ -34,6 +59,7 @@ with tempfile.TemporaryDirectory() as scratch, KeyTriad(Path(scratch)) as triad:
     wait_until_whole(triad)
     for name in ("etcd.json", "etcd/anchors.pem", "etcd/member.pem"):
         shutil.copy(node.state / name, folder)
+    store_checkpoints(triad, node, folder)
     flags = "--config", node.ini
     for name, text in (
         ("palserver.service", attempt(node, "service", "--user=palserver", *flags).stdout),

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import palclient
 from palclient.client import wall_clock
-from palclient.config import INI_NAMES, TypedServers
+from palclient.config import INI_NAMES, ServerOverride
 from palclient.dialog.local_terms import claim_reminder
 from palclient.formats.access_key import AccessKey
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses import computer
 from palclient.platforms import machine
-from palclient.user_settings import save_typed
+from palclient.user_settings import save_override
 
 target = Path(sys.argv[1]).resolve() / "user"
 target.mkdir()
@@ -74,8 +74,8 @@ os.environ["XDG_CONFIG_DIRS"] = str(target / "site")
 site = "SERVERNAME=1@site\nTLS=no\nPROXY=http://proxy:3128\nLICENSE_ACCESS_KEY=the-key-of-the-site"
 (target / "site/draft/palclient.ini").write_text(f"[License]\n{site}\n")
 typed = {"tls": True, "access_key": AccessKey("the-key-of-the-user", "typed")}
-save_typed(
-    TypedServers(servername=palclient.parse_servername("1@own"), **typed), "draft", INI_NAMES
+save_override(
+    ServerOverride(servername=palclient.parse_servername("1@own"), **typed), "draft", INI_NAMES
 )
 
 assert claim_reminder("Sketch")
