@@ -5,7 +5,7 @@ each write stores a unique `WriteId`, and each election records the previous ter
 `SeatTableMetadata`, much like a PostgreSQL timeline history. `SeatTableLineage` combines the two.
 
 Other releases read these values, so the field names of `SeatTableMetadata` and the field order of
-`WriteId` must not change.
+`WriteId` must not change. Releases up to 0.8.0 also reject any additional field.
 """
 
 from __future__ import annotations
@@ -114,7 +114,9 @@ class SeatTableLineage(NamedTuple):
                 raise ValueError(
                     f"unsupported schema {fields.get('schema')}; expected {SCHEMA_VERSION}"
                 )
-            meta = SeatTableMetadata(**fields)
+            # A later release may add keys without changing the schema version.
+            known_keys = fields.keys() & SeatTableMetadata.__dataclass_fields__.keys()
+            meta = SeatTableMetadata(**{key: fields[key] for key in known_keys})
         if value := rows.get(LAST_WRITE_KEY):
             write_id = WriteId(*json.loads(value))
         return SeatTableLineage(write_id, meta)

@@ -15,11 +15,6 @@ from palserver.triad.replication.rows import Rows
 
 LOCAL_COPY_FILE = SEATS_FILE
 RETRY_INTERVAL_S = 5.0
-MAX_UNSAVED_ROWS = 500_000
-"""How many changes are buffered while ``triad.db`` cannot be written.
-
-If the buffer overflows, the file is not updated again until the whole table is reloaded.
-"""
 
 log = logging.getLogger("palserver")
 
@@ -39,8 +34,10 @@ class LocalSeatTableCopy:
     def __init__(self, state_dir: Path) -> None:
         """Open the local copy of the seat table, replacing a corrupt file with an empty one."""
         self._path = state_dir / LOCAL_COPY_FILE
-        # Changes that are not on disk yet, or None if the buffer has overflowed.
-        self._unsaved: Rows | None = {}
+        # Changes that are not on disk yet.
+        self._unsaved: Rows = {}
+        # The keys on disk. They are tracked here because a failing disk may be unreadable too.
+        self._saved_keys: set[str] = set()
         # Whether the next write must first delete all existing rows.
         self._needs_truncate = False
         self._retry_at = 0.0
@@ -67,6 +64,7 @@ class LocalSeatTableCopy:
         (integrity,) = self._db.execute("PRAGMA quick_check(1)").fetchone()
         if integrity != "ok":
             raise sqlite3.DatabaseError(integrity)
+        self._saved_keys = {key for (key,) in self._db.execute("SELECT key FROM rows")}
         cursor = self._db.execute(
             "SELECT * FROM rows WHERE key IN (?, ?)", (LAST_WRITE_KEY, META_KEY)
         )
@@ -75,24 +73,28 @@ class LocalSeatTableCopy:
     def rows(self) -> dict[str, bytes]:
         """Return all keys and values, including buffered changes."""
         saved = {} if self._needs_truncate else dict(self._db.execute("SELECT * FROM rows"))
-        return {key: value for key, value in (saved | (self._unsaved or {})).items() if value}
+        return {key: value for key, value in (saved | self._unsaved).items() if value}
 
     def replace(self, rows: Mapping[str, bytes | None]) -> None:
         """Replace the entire contents with ``rows``."""
         self._unsaved = {}
+        self._saved_keys = set()
         self._needs_truncate = True
         self.update(rows)
 
     def update(self, rows: Mapping[str, bytes | None]) -> None:
         """Save seat table changes to the local database. A value of None deletes the key.
 
-        If the write fails, the changes are buffered and retried on a later update. If the buffer
-        overflows, it is set to None and saving stops.
+        If the write fails, the changes are buffered and retried on a later update. None may be
+        discarded, because a repair of etcd trusts `rows` to match `lineage`. The buffer is still
+        bounded: it holds at most the current rows, and a deletion for each row on disk.
         """
         self.lineage = self.lineage.with_changes(rows)
-        if self._unsaved is None:
-            return
-        self._unsaved.update(rows)
+        for key, value in rows.items():
+            if value or key in self._saved_keys:
+                self._unsaved[key] = value
+            else:
+                self._unsaved.pop(key, None)
         if clock.elapsed_s() < self._retry_at:
             return
         try:
@@ -102,24 +104,21 @@ class LocalSeatTableCopy:
             self.write_error = (
                 f"Cannot write the local copy of the seat table ({error}). Check the server's disk."
             )
-            if len(self._unsaved) > MAX_UNSAVED_ROWS:
-                self._unsaved = None
-                self._needs_truncate = False
-                self.write_error += " Then restart the server."
         else:
             self._unsaved = {}
             self._needs_truncate = False
             self.write_error = ""
 
     def _save(self, rows: Rows) -> None:
+        deleted_keys = [key for key, value in rows.items() if value is None]
+        new_rows = {key: value for key, value in rows.items() if value}
         with self._db as db:
             if self._needs_truncate:
                 db.execute("DELETE FROM rows")
-            deleted_keys = [(key,) for key, value in rows.items() if value is None]
-            db.executemany("DELETE FROM rows WHERE key = ?", deleted_keys)
-            db.executemany(
-                "REPLACE INTO rows VALUES (?, ?)", [row for row in rows.items() if row[1]]
-            )
+            db.executemany("DELETE FROM rows WHERE key = ?", [(key,) for key in deleted_keys])
+            db.executemany("REPLACE INTO rows VALUES (?, ?)", new_rows.items())
+        self._saved_keys.difference_update(deleted_keys)
+        self._saved_keys.update(new_rows)
 
     def close(self) -> None:
         """Close the database."""

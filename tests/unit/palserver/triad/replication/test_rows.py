@@ -134,6 +134,11 @@ def test_a_later_schema_is_refused():
         SeatTableLineage().with_changes({META_KEY: b'{"schema": 2}'})
 
 
+def test_unknown_metadata_key_is_ignored():
+    rows = {META_KEY: b'{"schema": 1, "cluster": "c", "added_later": [1]}'}
+    assert SeatTableLineage().with_changes(rows).meta == SeatTableMetadata(cluster="c")
+
+
 def test_a_damaged_or_full_copy_stops_nothing(tmp_path):
     """What could not be written follows later."""
     (tmp_path / LOCAL_COPY_FILE).write_bytes(b"x" * 5000)

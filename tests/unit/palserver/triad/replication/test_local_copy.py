@@ -1,0 +1,40 @@
+"""``triad.db`` keeps every current row while its disk rejects writes."""
+
+from contextlib import closing
+
+import pytest
+
+from palserver.triad.replication import local_copy
+from palserver.triad.replication.local_copy import LocalSeatTableCopy
+
+
+@pytest.fixture
+def failing_copy(tmp_path, monkeypatch):
+    """A read-only copy, with rows that were saved before and after a restart."""
+    monkeypatch.setattr(local_copy, "RETRY_INTERVAL_S", 0)
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        copy.update({"unchanged": b"1", "before restart": b"1"})
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        copy.update({"after restart": b"1"})
+        copy._db.execute("PRAGMA query_only = ON")
+        yield copy
+
+
+def test_finished_checkouts_do_not_displace_buffered_rows(failing_copy):
+    failing_copy.update({"new": b"2"})
+    failing_copy.update({"finished": b"2"})
+    failing_copy.update(dict.fromkeys(["finished", *map(str, range(500_001))]))
+    assert failing_copy.rows().keys() == {"unchanged", "before restart", "after restart", "new"}
+    assert len(failing_copy._unsaved) == 1
+
+
+def test_buffered_changes_are_saved_when_disk_recovers(failing_copy, tmp_path):
+    failing_copy.update({"new": b"2", "before restart": b"2"})
+    failing_copy.update({"before restart": None, "after restart": None})
+    assert "Check the server's disk" in failing_copy.write_error
+
+    failing_copy._db.execute("PRAGMA query_only = OFF")
+    failing_copy.update({})
+    failing_copy.close()
+    with closing(LocalSeatTableCopy(tmp_path)) as copy:
+        assert copy.rows() == {"unchanged": b"1", "new": b"2"}
