@@ -19,11 +19,11 @@ from palclient.client.rerouting import (
     probe_redirect,
     transfer_seats,
 )
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, sleep
 from palclient.core.flow import FailureKind, Flow, FlowStep
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.errors import (

@@ -19,12 +19,13 @@ from palclient.client.arguments import (
 from palclient.client.connection.error_hints import describe_redirect, mention_ignored_servernames
 from palclient.client.lease_finalizer import LeaseFinalizer
 from palclient.client.operations import borrow_flow, return_lease_borrow_flow
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.switching import LicenseSourceRefresher
 from palclient.config import ServerOverride
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.flow import Flow
-from palclient.core.lease_record import RENEWABLE, get_lease_context
+from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import STALLED_REASON, LeaseRecord, describe_expiry
 from palclient.core.source_policy import NoSeatReason, classify_error
@@ -51,8 +52,8 @@ class BaseLease:
     @property
     def _session(self) -> ClusterSession:
         """The session that holds the lease now. It changes if the lease moves to other servers."""
-        context = self._record.context
-        return self._first_session if context is None else context.session
+        record = self._record
+        return self._first_session if record.context is None else get_lease_context(record).session
 
     @property
     def id(self) -> str:
@@ -210,7 +211,7 @@ class BaseLease:
         if cause == "not-running":  # This process was suspended or blocked, and missed renewals.
             error.advice = STALL_ADVICE
             return
-        context = self._record.context
+        context = None if self._record.context is None else get_lease_context(self._record)
         if context is None or not context.session.has_servers:
             return
         current_servers = context.session.route

@@ -7,8 +7,9 @@ import warnings
 from collections.abc import Callable
 
 from palclient import logs
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.session import ClusterSession
-from palclient.core.lease_record import LeaseRecord, get_lease_context
+from palclient.core.lease_record import LeaseRecord
 from palclient.core.lease_states import LeasePhase
 from palclient.platforms.clock import monotonic
 

@@ -9,12 +9,12 @@ from palclient.client.arguments import CheckoutArguments, new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.client.rerouting import ReroutingCall, transfer_seats
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core import reports
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts
 from palclient.core.flow import Flow
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
@@ -52,7 +52,7 @@ def status_flow(
     context = current_route.new_context(is_isolated=True)
     with suppress(TriadUnavailable):  # Raised if ``should_abort`` returns True.
         context = replace(context, on_no_response=None if loader.is_fixed else should_abort)
-        status = yield from _fetch_status(context, timeout_s)
+        status = yield from _fetch_status(current_route, context, timeout_s)
     if status is not None and (status.master is not None or monotonic() >= deadline):
         return status
 
@@ -62,17 +62,17 @@ def status_flow(
         return status
     route = new_route or current_route
     remaining_s = max(MIN_POLL_INTERVAL_S, deadline - monotonic())
-    status = yield from _fetch_status(route.new_context(is_isolated=True), remaining_s)
+    status = yield from _fetch_status(route, route.new_context(is_isolated=True), remaining_s)
     if status.master is not None:
         loader.commit_route(current_route, route)
     return status
 
 
-def _fetch_status(context: RequestRoutingContext, timeout_s: float) -> Flow[TriadStatus]:
+def _fetch_status(
+    route: LicenseServerRoute, context: RequestRoutingContext, timeout_s: float
+) -> Flow[TriadStatus]:
     """Fetch the servers' status, and warn about SERVERNAME entries that look wrong."""
     status = yield from reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
-    route = context.route
-    assert route is not None
     route.name_warnings.check_unreachable(check_servername(route.config.servername, status.nodes))
     return status
 

@@ -25,11 +25,11 @@ from palclient.client.arguments import new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.error_hints import add_error_hints, describe_redirect
 from palclient.client.connection.route import ClusterProbe, LicenseServerRoute
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout
 from palclient.core.flow import Flow
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.reports import fetch_cluster

@@ -26,10 +26,10 @@ from palclient.client.default_clients import (
     store_bounded,
 )
 from palclient.client.lease import Lease
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.connection_settings import ACCESS_KEY
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.flow import Flow, FlowStep
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.errors import LeaseLost, PalError, TriadUnavailable
 from palclient.formats.access_key import AccessKey, parse_access_key

@@ -19,13 +19,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from palclient.models import Endpoint
 from palclient.values import Value, field
 
 if TYPE_CHECKING:
-    from palclient.client.connection.route import LicenseServerRoute
+    from palclient.platforms.locks import Waker
 
 Result = TypeVar("Result")
 NO_FEATURES: Mapping[str, str] = {}
@@ -115,7 +115,7 @@ class FlowStep(Value):
     start: tuple[PendingRequest, ...] = ()
     cancel: tuple[int, ...] = ()
     wake_at: float | None = None
-    route: LicenseServerRoute | None = None
+    route: RequestSender | None = None
 
 
 class HttpResponse(Value):
@@ -173,6 +173,31 @@ class TimerFired(Value):
     """
 
     now: float
+
+
+class Exchange(Protocol):
+    """An HTTP request in progress. See ``BackgroundHttpRequest``."""
+
+    @property
+    def pending(self) -> PendingRequest:
+        """The request and its destination."""
+
+    @property
+    def next_deadline(self) -> float:
+        """The time by which ``advance`` must be called again."""
+
+    def advance(self, now: float) -> HttpResponse | RequestFailure | None:
+        """Make progress without blocking. Return the result, or None if still pending."""
+
+    def cancel(self) -> None:
+        """Cancel the request."""
+
+
+class RequestSender(Protocol):
+    """The part of a transport that a flow uses."""
+
+    def exchange(self, call: PendingRequest, wakeup: Waker) -> Exchange:
+        """Create an exchange that will send the request."""
 
 
 FlowEvent = HttpResponse | RequestFailure | TimerFired

@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from palclient.core.flow import Flow
 from palclient.core.lease_states import TRANSITIONS, LeaseEvent, LeasePhase
 from palclient.core.lease_timing import valid_until
 from palclient.core.protocol import CheckoutRequest
 from palclient.errors import PalError
 from palclient.models import Grant, LeaseState
 
-if TYPE_CHECKING:
-    from palclient.client.sources.lease_context import LeaseContext
-
 RENEWABLE = (LeasePhase.HELD, LeasePhase.SUSPECT)
+
+
+class LeaseHooks(Protocol):
+    """The calls through which a lease finds another source. Make them without the table's lock."""
+
+    def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
+        """Return whether to send the lease's claim now, and the current time."""
+
+    def on_borrow_expiring(self, record: LeaseRecord) -> None:
+        """Unschedule the claim, and start replacing the lease's borrowed seat."""
+
+    def switch_to_offline_source(self, record: LeaseRecord) -> None:
+        """Switch the lease to a node-locked license, borrowed seat or trial, if there is one."""
 
 
 class LeaseRecord:
@@ -83,7 +94,7 @@ class LeaseRecord:
         reacquire: bool = False,
         may_borrow: bool = False,
         lease_id: str = "",
-        context: LeaseContext | None = None,
+        context: LeaseHooks | None = None,
         until: float | None = None,
         error: PalError | None = None,
     ) -> None:
@@ -182,9 +193,3 @@ class LeaseRecord:
     def transition(self, event: LeaseEvent) -> None:
         """Apply ``event`` to the state machine. Raises KeyError for an illegal transition."""
         self.phase = TRANSITIONS[self.phase, event]
-
-
-def get_lease_context(record: LeaseRecord) -> LeaseContext:
-    """Return the `LeaseContext` of a lease that is checked out."""
-    assert record.context is not None
-    return record.context

@@ -11,10 +11,8 @@ Two rules apply:
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from palclient.client.connection.route import LicenseServerRoute
+from palclient.core.routing import Route
 
 
 class RedirectTrigger(Enum):
@@ -38,7 +36,7 @@ class RedirectAction(Enum):
 
 
 def decide_redirect(
-    current: LicenseServerRoute, configured: LicenseServerRoute | None, trigger: RedirectTrigger
+    current: Route, configured: Route | None, trigger: RedirectTrigger
 ) -> RedirectAction:
     """Decide whether to switch from the ``current`` servers to the newly ``configured`` ones.
 

@@ -3,17 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from palclient.core.flow import FailureKind
+from palclient.core.flow import FailureKind, RequestSender
 from palclient.core.protocol import Reply
 from palclient.core.retry import RandomSource, RetryPolicy
 from palclient.core.topology import TopologyTracker
 from palclient.models import ROLES, Probe
 from palclient.values import Value, replace
 
-if TYPE_CHECKING:
-    from palclient.client.connection.route import LicenseServerRoute
+
+class RouteSettings(Protocol):
+    """The settings that identify a route. Equal settings lead to the same servers."""
+
+    @property
+    def uses_tls(self) -> bool:
+        """Whether connections to the servers are encrypted."""
+
+
+class Route(RequestSender, Protocol):
+    """The way to the servers of one configuration, and what is known about them."""
+
+    tracker: TopologyTracker
+
+    @property
+    def key(self) -> RouteSettings:
+        """The route's settings, except its access key."""
+
+    @property
+    def verifier(self) -> object:
+        """What verifies the signatures of responses; None if they are not verified."""
+
+    def drop_connections(self) -> None:
+        """Stop reusing the connections that are currently open."""
 
 
 class RequestRoutingContext(Value):
@@ -32,8 +54,8 @@ class RequestRoutingContext(Value):
     policy: RetryPolicy
     random: RandomSource
     ttl_s: float | None = None
-    route: LicenseServerRoute | None = None
-    get_route: Callable[[], LicenseServerRoute] | None = None
+    route: Route | None = None
+    get_route: Callable[[], Route] | None = None
     on_no_response: Callable[[], bool] | None = None
 
     def with_current_route(self) -> RequestRoutingContext:

@@ -11,10 +11,10 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Generic
 
-from palclient.core.flow import Flow, Result
+from palclient.core.flow import Flow, RequestSender, Result
 from palclient.errors import PalError
 from palclient.platforms.clock import monotonic
-from palclient.runtime.flow_driver import FlowDriver, RequestSender, StoppableFlow
+from palclient.runtime.flow_driver import FlowDriver, StoppableFlow
 from palclient.runtime.flow_scheduler import MAX_WAIT_SLICE_S
 
 # The loop's timers can fire early by up to its clock resolution.

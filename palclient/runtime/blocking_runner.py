@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 
-from palclient.core.flow import Flow, Result
+from palclient.core.flow import Flow, RequestSender, Result
 from palclient.platforms.clock import monotonic
-from palclient.runtime.flow_driver import FlowDriver, RequestSender, StoppableFlow
+from palclient.runtime.flow_driver import FlowDriver, StoppableFlow
 from palclient.transport.wakeup import new_waker
 
 # Wait in short slices, because on Windows Ctrl-C only takes effect between waits.

@@ -10,26 +10,20 @@ from typing import Generic, Protocol
 
 from palclient import logs
 from palclient.core.flow import (
+    Exchange,
     Flow,
     FlowEvent,
     FlowStep,
     HttpResponse,
     PendingRequest,
     RequestFailure,
+    RequestSender,
     Result,
     TimerFired,
 )
 from palclient.platforms.locks import Waker
-from palclient.transport import Exchange
 
 NEVER = float("inf")
-
-
-class RequestSender(Protocol):
-    """The part of a transport that a flow uses."""
-
-    def exchange(self, call: PendingRequest, wakeup: Waker) -> Exchange:
-        """Create an exchange that will send the request."""
 
 
 class StoppableFlow(Protocol):

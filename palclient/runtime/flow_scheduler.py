@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 from palclient import logs
-from palclient.core.flow import Flow, Result
+from palclient.core.flow import Flow, RequestSender, Result
 from palclient.errors import ClientClosed
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
-from palclient.runtime.flow_driver import NEVER, FlowDriver, RequestSender
+from palclient.runtime.flow_driver import NEVER, FlowDriver
 from palclient.transport import is_urgent
 from palclient.transport.wakeup import SocketWaker
 

@@ -16,11 +16,10 @@ from contextlib import suppress
 from typing import Protocol
 
 from palclient import logs
-from palclient.core.flow import Flow
+from palclient.core.flow import Flow, RequestSender
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
 from palclient.runtime.blocking_runner import run
-from palclient.runtime.flow_driver import RequestSender
 from palclient.transport.sockets import socket_creation
 
 # The time allowed at exit for releasing one session's seats, and for all sessions together.

@@ -32,7 +32,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Protocol
 
-from palclient.core.flow import HttpResponse, PendingRequest, RequestFailure
+from palclient.core.flow import Exchange, PendingRequest
 from palclient.platforms.locks import Waker
 
 # The ``tls`` argument is annotated with this name, so that ``ssl`` is only imported if a tool such
@@ -51,24 +51,6 @@ else:
 
 is_urgent: ContextVar[bool] = ContextVar("palclient.is_urgent", default=False)
 """True on the renewal thread, whose requests never queue behind the application's."""
-
-
-class Exchange(Protocol):
-    """An HTTP request in progress. See ``BackgroundHttpRequest``."""
-
-    @property
-    def pending(self) -> PendingRequest:
-        """The request and its destination."""
-
-    @property
-    def next_deadline(self) -> float:
-        """The time by which ``advance`` must be called again."""
-
-    def advance(self, now: float) -> HttpResponse | RequestFailure | None:
-        """Make progress without blocking. Return the result, or None if still pending."""
-
-    def cancel(self) -> None:
-        """Cancel the request."""
 
 
 class Transport(Protocol):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from palclient.core.flow import FailureKind, PendingRequest, RequestFailure
+from palclient.core.flow import Exchange, FailureKind, PendingRequest, RequestFailure
 from palclient.platforms.locks import Waker
-from palclient.transport import Exchange, Transport
+from palclient.transport import Transport
 
 
 class LazyTransport:

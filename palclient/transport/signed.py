@@ -7,7 +7,7 @@ import os
 from collections.abc import Collection, Iterator
 from datetime import date
 
-from palclient.core.flow import HttpResponse, PendingRequest, RequestFailure
+from palclient.core.flow import Exchange, HttpResponse, PendingRequest, RequestFailure
 from palclient.core.signatures import ResponseVerifier, SignedLicense
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
@@ -16,7 +16,7 @@ from palclient.licenses.file.packages import FeatureEntitlement, iter_entitlemen
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, verify
 from palclient.platforms.locks import Waker
-from palclient.transport import Exchange, Transport
+from palclient.transport import Transport
 from palclient.values import replace
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from palclient.client.connection.servername_warnings import ServerNameWarningLogger
 from palclient.config import Config
-from palclient.core.flow import PendingRequest
+from palclient.core.flow import Exchange, PendingRequest
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import RequestRoutingContext
 from palclient.core.signatures import ResponseVerifier
@@ -24,7 +24,7 @@ from palclient.formats.proxy import HttpProxy
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.platforms.locks import Waker, new_lock
-from palclient.transport import Exchange, Transport
+from palclient.transport import Transport
 from palclient.transport.lazy import LazyTransport
 from palclient.values import replace
 

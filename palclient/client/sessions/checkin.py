@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from palclient.client.connection.route import LicenseServerRoute
 from palclient.core.checkout import CheckinResult, send_checkin
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseTable
@@ -29,6 +30,7 @@ class CheckinQueue:
         emit_event: Callable[[Event], None],
         start_retries: Callable[[], None],
         *,
+        get_route: Callable[[], LicenseServerRoute],
         has_servers: bool,
     ) -> None:
         """Set up the sending of check-ins, which release seats on the license servers.
@@ -39,6 +41,7 @@ class CheckinQueue:
         self._has_servers = has_servers
         self._leases = leases
         self._context = context
+        self._get_route = get_route
         self._emit_event = emit_event
         self._start_retries = start_retries
         # Checkouts in flight, which a master may already have granted.
@@ -65,8 +68,7 @@ class CheckinQueue:
         self, ids: tuple[str, ...], deadline: float, *, is_background: bool = False
     ) -> Flow[CheckinResult]:
         """Send a check-in request, without blocking the application on unresponsive servers."""
-        route = self._context.with_current_route().route
-        assert route is not None
+        route = self._get_route()
         now = monotonic()
         use_short_timeout = route.is_unresponsive and not is_background
         if use_short_timeout:

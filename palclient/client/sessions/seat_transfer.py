@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from palclient.client.arguments import new_checkout_id
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import CheckoutProgress
 from palclient.core.flow import Flow
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord, is_same_seat
 from palclient.core.routing import MasterResponse, MasterUnavailableResult

@@ -89,6 +89,7 @@ class ClusterSession:
             self.context,
             self._report,
             self._start_renewals,
+            get_route=lambda: self.route,
             has_servers=self.has_servers,
         )
         self.renewal_thread = RenewalThread(

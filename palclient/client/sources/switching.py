@@ -15,13 +15,13 @@ from palclient.client.arguments import make_closed_error, new_checkout_id
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.client.rerouting import ReroutingCall, choose_session
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.selector import LicenseSourceSelector
 from palclient.config import ServerOverride
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout, sleep
 from palclient.core.flow import Flow
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import CLAIM_LEAD_TIME_S, LeaseRecord, is_same_seat
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect

@@ -8,9 +8,9 @@ from math import inf
 from typing import Any
 
 from palclient.client.lease import Lease
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sources.switching import update_license_terms
 from palclient.config import ServerOverride
-from palclient.core.lease_record import get_lease_context
 from palclient.errors import PalError
 from palclient.events import Event, Waiting
 from palclient.runtime.blocking_runner import run

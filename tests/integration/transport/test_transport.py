@@ -16,10 +16,9 @@ from unittest.mock import Mock
 import pytest
 
 import palclient
-from palclient.core.flow import FailureKind, HttpRequest, HttpResponse, RequestFailure
+from palclient.core.flow import Exchange, FailureKind, HttpRequest, HttpResponse, RequestFailure
 from palclient.platforms.clock import monotonic
 from palclient.runtime import asyncio_runner
-from palclient.transport import Exchange
 from palclient.transport.default import DefaultTransport
 from palclient.transport.dialer import is_self_connected
 from palclient.transport.messages import USER_AGENT, format_authority

@@ -90,7 +90,7 @@ class Exchange:
         )
 
     def advance(self, now):
-        """See ``palclient.transport.Exchange``."""
+        """See ``palclient.core.flow.Exchange``."""
         return values.replace(self.end, now=now) if now >= self.next_deadline else None
 
     def cancel(self):

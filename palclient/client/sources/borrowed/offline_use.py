@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from palclient.client import wall_clock
+from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.borrowed.files import (
     BorrowedSeatStore,
@@ -16,7 +17,6 @@ from palclient.client.sources.borrowed.files import (
     iter_stored_seats,
     remove_orphaned_metadata,
 )
-from palclient.core.lease_record import get_lease_context
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
