@@ -266,6 +266,7 @@ def _create_node(
     node.store.prober.max_standalone_term = server_history.term
     if managed_etcd:
         managed_etcd.divergence.get_prefix = lambda: node.store.etcd.prefix
+        managed_etcd.has_quorum = lambda: node.store.view().quorum
     return node, TriadCommandHandler(node, lock, server_history, managed_etcd)
 
 

@@ -3,6 +3,7 @@
 supervisor.py          start, monitor and restart the etcd process
 etcd_log.py            read etcd's log, and diagnose the failures in it
 membership.py          replace a lost member in a running cluster
+leader_transfer.py     give up the leadership if the peers cannot connect
 divergence_monitor.py  compare the local member's data with its peers'
 divergence.py          decide whether two members have diverged, without I/O
 """

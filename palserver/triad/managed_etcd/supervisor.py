@@ -23,7 +23,7 @@ import socket
 import ssl
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -50,7 +50,7 @@ from palserver.triad.etcd.member_config import (
     reconcile_members,
 )
 from palserver.triad.etcd.tls_probe import explain_trust_failure, probe_tls, query_peer_port
-from palserver.triad.managed_etcd import etcd_log
+from palserver.triad.managed_etcd import etcd_log, leader_transfer
 from palserver.triad.managed_etcd.divergence_monitor import CHECK_INTERVAL_S, DivergenceMonitor
 from palserver.triad.managed_etcd.membership import explain_orphaned_member, replace_lost_member
 
@@ -86,6 +86,7 @@ class EtcdSupervisor:
         trusted_keys: The public keys that the running process trusts. After a reread, they differ
             from those in ``members`` until etcd has restarted.
         divergence: Compares the local member's data with that of its peers.
+        has_quorum: Whether this server sees another server through etcd. Set by the caller.
     """
 
     def __init__(self, settings: Settings, files: LoadedConfigFiles, alerts: list[Alert]) -> None:
@@ -112,6 +113,7 @@ class EtcdSupervisor:
         self._has_outdated_data = False
         self._has_wrong_cluster = False  # It bootstrapped a cluster when it should have joined one.
         self.divergence = DivergenceMonitor(self._data_dir)
+        self.has_quorum: Callable[[], bool] = lambda: False
         for port in (self._local.port, self._local.port + 1):  # The client and peer ports.
             _check_port_free(listen_address(self._local.host), port)
 
@@ -147,9 +149,11 @@ class EtcdSupervisor:
         supervise_task = asyncio.create_task(self._supervise())
         peer_task = asyncio.create_task(self._monitor_peers())
         divergence_task = asyncio.create_task(self._monitor_divergence())
+        leader_task = asyncio.create_task(self._monitor_leader())
         try:
             yield
         finally:
+            await cancel_and_wait(leader_task)
             await cancel_and_wait(divergence_task)
             await cancel_and_wait(peer_task)
             await cancel_and_wait(supervise_task)
@@ -177,6 +181,16 @@ class EtcdSupervisor:
             async with self._connect(self.urls) as etcd:
                 await self.divergence.check(etcd, self._local, self._peers, tls.current)
             self._publish_alerts(self._process_alerts)
+
+    async def _monitor_leader(self) -> None:
+        """While there is no quorum, check whether the local member is an unreachable leader."""
+        async with self._connect(self.urls) as etcd:
+            while True:
+                await asyncio.sleep(leader_transfer.CHECK_INTERVAL_S)
+                if self.has_quorum():
+                    continue
+                if await leader_transfer.transfer_if_unreachable(etcd, self._local, self._peers):
+                    await asyncio.sleep(leader_transfer.MIN_TRANSFER_INTERVAL_S)
 
     async def _wait_while_isolated(self) -> None:
         """Delay startup while the local data conflicts with both peers, unless it is outdated."""

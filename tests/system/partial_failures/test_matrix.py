@@ -17,12 +17,9 @@ from tests.system.partial_failures.faults import (
     firewall,
     reboot_behind,
 )
-from tests.system.partial_failures.workload import Workload
+from tests.system.partial_failures.workload import MAX_GAP_S, Workload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
-
-MAX_GAP_S = 30
-"""Only tells a recovery from an outage. The measured gaps are printed after the run."""
 
 
 class Fault(NamedTuple):

@@ -1,10 +1,12 @@
 """Three palserver processes with managed etcd, each in its own network namespace."""
 
+import os
 import shutil
 import ssl
 import sys
 import time
 from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import httpx
 import trustme
@@ -12,7 +14,7 @@ import trustme
 from palserver.cli import main
 from palserver.triad.configuration import load_client_tls
 from palserver.triad.etcd.member_config import DEFAULT_PORT as ETCD_PORT
-from tests.support.etcd.cluster import ETCD, Program
+from tests.support.etcd.cluster import ETCD, PATH, Program
 from tests.support.etcd.embedded import processes_of
 from tests.system.hosts.machines import enter_namespace, network
 
@@ -44,9 +46,10 @@ class ServerMachine(Program):
         self.scheme = "http"
         command = machine.command(
             *(sys.executable, "-m", "palserver", "run", "--license", self.license),
-            *("--state-dir", self.state, "--ttl", ttl_s, "--etcd-program", ETCD),
+            *("--state-dir", self.state, "--ttl", ttl_s),
         )
         super().__init__(command, directory)
+        self.environment["PATH"] = os.pathsep.join([str(Path(ETCD).parent), PATH])
 
     def filter_packets(self, rule, hook="input"):
         """Add an nftables rule for the ``input`` or ``output`` traffic, except on loopback."""
@@ -201,3 +204,7 @@ class NamespaceTriad:
             return target.is_etcd_leader()
 
         wait_for(try_transfer, f"{target.machine.name} is the etcd leader")
+
+    def count_leader_transfers(self):
+        """Return how often the servers have given up etcd's leadership."""
+        return sum(server.said.count("Transferring the leadership") for server in self.servers)

@@ -10,6 +10,9 @@ from tests.compat.releases import TODAY
 from tests.support.etcd.cluster import Program
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
+MAX_GAP_S = 30
+"""Only tells a recovery from an outage. The measured gaps are printed after the run."""
+
 MAX_WATCH_S = 45.0
 
 STEADY_PERIOD_S = 12.0

@@ -1,0 +1,80 @@
+"""Move etcd's leadership away from the local member if its peers cannot connect to it.
+
+A member behind a firewall that blocks inbound connections still takes part in Raft over the
+connections that it opens, so it can be elected, and etcd considers it healthy. But followers
+forward lease requests to the leader's peer port. The other two servers then cannot renew their etcd
+leases, and the triad loses its quorum.
+
+The check runs only while this server has no quorum, so it cannot disturb a triad that is serving.
+It tests the forwarding itself, because servers can also be absent for reasons that no other leader
+would fix.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from palserver.triad.etcd.client import EtcdClient, EtcdError
+from palserver.triad.etcd.member_config import EtcdMember
+
+CHECK_INTERVAL_S = 0.5
+PROBE_TIMEOUT_S = 1.5
+MIN_TRANSFER_INTERVAL_S = 10.0
+"""Leaves the servers time to rejoin before the leader can change again."""
+
+log = logging.getLogger("palserver")
+
+
+class _Follower(NamedTuple):
+    host: str
+    member_id: str
+    reaches_leader: bool
+
+
+async def transfer_if_unreachable(
+    etcd: EtcdClient, local: EtcdMember, peers: Sequence[EtcdMember]
+) -> bool:
+    """Transfer the leadership if the local member has it, and no follower can connect to it.
+
+    Returns whether a transfer was requested.
+    """
+    status = await etcd.call_member(local.url(), "maintenance/status", {}, PROBE_TIMEOUT_S)
+    if isinstance(status, EtcdError) or "leader" not in status:
+        return False
+    leader_id = status["leader"]
+    if leader_id != status["header"].get("member_id"):
+        return False
+    results = await asyncio.gather(*(_probe_follower(etcd, peer, leader_id) for peer in peers))
+    followers = [follower for follower in results if follower]
+    if not followers or any(follower.reaches_leader for follower in followers):
+        return False
+    # Prefer the tertiary, because a failover is slower if the master is also etcd's leader.
+    target = followers[-1]
+    log.warning(
+        "The other etcd members cannot connect to their leader on %s. Transferring the leadership"
+        " to %s. Check that TCP ports %d and %d on this machine are open to the other servers.",
+        local.host,
+        target.host,
+        local.port,
+        local.port + 1,
+    )
+    request = {"targetID": target.member_id}
+    response = await etcd.call_member(
+        local.url(), "maintenance/transfer-leadership", request, etcd.timeout_s
+    )
+    if isinstance(response, EtcdError):
+        log.warning("etcd did not confirm the leadership transfer: %s.", response)
+    return True
+
+
+async def _probe_follower(etcd: EtcdClient, peer: EtcdMember, leader_id: str) -> _Follower | None:
+    """Test whether a peer can forward a lease request. Return None unless it follows the leader."""
+    status = await etcd.call_member(peer.url(), "maintenance/status", {}, PROBE_TIMEOUT_S)
+    if isinstance(status, EtcdError) or status.get("leader") != leader_id:
+        return None
+    # Only the leader can respond to this, even though the lease does not exist.
+    response = await etcd.call_member(peer.url(), "lease/timetolive", {"ID": "1"}, PROBE_TIMEOUT_S)
+    return _Follower(peer.host, status["header"]["member_id"], not isinstance(response, EtcdError))

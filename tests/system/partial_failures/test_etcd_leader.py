@@ -1,0 +1,106 @@
+"""A server moves etcd's leadership only if that restores the quorum."""
+
+import sys
+import time
+
+import pytest
+
+from tests.support.etcd.cluster import ETCD, Program
+from tests.system.partial_failures.faults import REJECT, TO_ETCD_PORTS
+from tests.system.partial_failures.triad import ETCD_PORT, SERVER_HOSTS, wait_for
+from tests.system.partial_failures.workload import MAX_GAP_S, Workload
+
+pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
+
+QUIET_PERIOD_S = 12
+"""Several times as long as a server needs to decide on a transfer."""
+
+
+def wait_for_quorum_loss(server):
+    wait_for(lambda: server.status().get("quorum") is False, "the quorum is lost")
+
+
+@pytest.mark.parametrize("verdict", ["drop", REJECT], ids=["dropped", "rejected"])
+def test_new_triad_with_blocked_ports_recovers_each_time(triad, watch, verdict):
+    triad.primary.filter_packets(f"{TO_ETCD_PORTS} {verdict}")
+    triad.start()
+    workload = Workload(triad)
+    for _ in range(2):
+        transfers = triad.count_leader_transfers()
+        triad.move_etcd_leader(triad.primary)
+        watch(workload).assert_served(MAX_GAP_S)
+        assert triad.count_leader_transfers() == transfers + 1
+
+
+def test_triad_forms_although_blocked_member_leads(triad):
+    triad.secondary.filter_packets(f"{TO_ETCD_PORTS} drop")
+    triad.secondary.restart()
+    triad.tertiary.restart()
+    triad.move_etcd_leader(triad.secondary)
+    triad.primary.restart()
+    wait_for(triad.count_leader_transfers, "the leadership is transferred")
+    triad.wait_for_states("master", "standby", "standby")
+
+
+def test_no_transfer_while_triad_has_quorum(triad, watch):
+    """With only the peer port blocked, servers renew their leases at the leader's client port."""
+    triad.tertiary.filter_packets(f"tcp dport {ETCD_PORT + 1} drop")
+    triad.start()
+    transfers = triad.count_leader_transfers()
+    workload = Workload(triad)
+    triad.move_etcd_leader(triad.tertiary)
+    watch(workload).assert_served(MAX_GAP_S)
+    assert triad.count_leader_transfers() == transfers
+
+
+def test_no_transfer_while_peers_are_frozen_stopped_or_starting(triad):
+    triad.start()
+    triad.move_etcd_leader(triad.primary)
+    peers = triad.secondary, triad.tertiary
+    for peer in peers:
+        peer.pause()  # Its etcd member keeps running.
+    wait_for_quorum_loss(triad.primary)
+    time.sleep(QUIET_PERIOD_S)
+    for peer in peers:
+        peer.power_off()
+    time.sleep(QUIET_PERIOD_S)
+    for peer in peers:
+        peer.restart()
+    triad.wait_for_states("master", "standby", "standby")
+    assert triad.count_leader_transfers() == 0
+
+
+def test_servers_without_peers_do_not_pass_leadership_around(triad):
+    for server in triad.servers:
+        server.command += ["--etcd-prefix", f"/{server.machine.name}"]
+        server.restart()
+    triad.move_etcd_leader(triad.primary)
+    time.sleep(QUIET_PERIOD_S)
+    assert triad.primary.status()["quorum"] is False
+    assert triad.count_leader_transfers() == 0
+
+
+def start_external_member(triad, server):
+    directory = server.folder / "external"
+    member = Program(server.machine.command(ETCD, "--config-file", "etcd.yaml"), directory)
+    config = server.machine.run(
+        *(sys.executable, "-m", "palserver", "etcd-config"),
+        *(f"--license={server.license}", f"--data-dir={directory / 'data'}"),
+    )
+    (directory / "etcd.yaml").write_text(config)
+    triad.cleanup.callback(member.kill)
+    member.restart()
+
+
+def test_external_etcd_keeps_its_unreachable_leader(triad):
+    triad.primary.filter_packets(f"{TO_ETCD_PORTS} drop")
+    urls = ",".join(f"https://{host}:{ETCD_PORT}" for host in SERVER_HOSTS)
+    for server in triad.servers:
+        start_external_member(triad, server)
+        server.command += ["--etcd", urls]
+    triad.move_etcd_leader(triad.tertiary)
+    triad.start()
+    triad.move_etcd_leader(triad.primary)
+    wait_for_quorum_loss(triad.primary)
+    time.sleep(QUIET_PERIOD_S)
+    assert triad.primary.is_etcd_leader()
