@@ -10,7 +10,7 @@ import sys
 from palclient.models import IDLE_REASON, Probe
 from palclient.secrecy import hide_in_exception, hide_secrets
 from palclient.translation import mark, translate
-from palclient.user_messages import (
+from palclient.translation.user_messages import (
     BORROW_DENIALS,
     CONFIG_PROBLEMS,
     DENIALS,

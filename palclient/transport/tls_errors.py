@@ -7,8 +7,8 @@ from typing import Any
 
 from palclient.core.flow import FailureKind
 from palclient.text.excerpt import escape_unprintable
+from palclient.translation.user_messages import UNKNOWN_ISSUER_DETAIL
 from palclient.transport.failures import TransportError
-from palclient.user_messages import UNKNOWN_ISSUER_DETAIL
 
 # Verification error codes that get a specific message. The small numbers are OpenSSL's. truststore
 # passes through those of Windows (CERT_E_* in winerror.h) and macOS (errSec* in SecBase.h).

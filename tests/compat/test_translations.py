@@ -6,8 +6,8 @@ import re
 import pytest
 
 from palclient import install_translation
-from palclient.released_texts import RELEASED_IDS, list_message_ids
 from palclient.translation import translate
+from palclient.translation.released_texts import RELEASED_IDS, list_message_ids
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, TODAY, released
 from tests.compat.words import marked_texts, message_ids
 
@@ -47,7 +47,9 @@ def test_the_catalog_of_the_latest_release_translates_each_text():
     texts = marked_texts(TODAY)
     assert "Try again" in texts
     untranslated = {text for text in texts if not show(text).startswith("<")}
-    assert untranslated == NEW_TEXTS, "Add each reworded text to palclient/released_texts.py."
+    assert untranslated == NEW_TEXTS, (
+        "Add each reworded text to palclient/translation/released_texts.py."
+    )
 
 
 @pytest.mark.parametrize("commit", RELEASES[RELEASES.index("b1775fb5") :])

@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from palclient.released_texts import list_message_ids
+from palclient.translation.released_texts import list_message_ids
 from tests.compat.releases import DESKTOP_RELEASES, RELEASES, ROOT, TODAY, Source, released
 from tests.compat.words import PACKAGES, documented, marked_texts, message_ids, texts_in
 

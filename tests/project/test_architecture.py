@@ -141,10 +141,8 @@ STDLIB_ONLY = (
     "palclient.text",
     "palclient.models",
     "palclient.redirect",
-    "palclient.released_texts",
     "palclient.secrecy",
     "palclient.translation",
-    "palclient.user_messages",
     "palclient.values",
 )
 """Modules that read and edit files, without the network stack."""

@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 import palclient
-from palclient import models, user_messages
+from palclient import models
 from palclient.cli import main
 from palclient.cli.lmstat import format_report
 from palclient.core import error_messages
+from palclient.translation import user_messages
 from palserver.cli import report
 from palserver.history import page
 from palserver.model import matched_text

@@ -13,7 +13,7 @@ from palclient.dialog.services.lease_internals import get_last_denial, will_recl
 from palclient.errors import CheckoutDenied, LeaseLost, NoServerReachable, PalError
 from palclient.models import IDLE_REASON, LeaseState
 from palclient.translation import mark, translate
-from palclient.user_messages import LOSSES, UNUSABLE
+from palclient.translation.user_messages import LOSSES, UNUSABLE
 from palclient.values import Value
 
 DAY_S = 86_400

@@ -13,7 +13,7 @@ from palclient.formats.access_key import INI_KEY, AccessKey, parse_access_key
 from palclient.formats.servername import parse_servername
 from palclient.keys.shop import clean_pasted_text
 from palclient.models import ROLES, NodeStatus, ServerName
-from palclient.user_messages import NO_TLS
+from palclient.translation.user_messages import NO_TLS
 from palclient.values import Value, replace
 
 

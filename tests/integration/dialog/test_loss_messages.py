@@ -6,7 +6,7 @@ import pytest
 
 from palclient import LeaseLost, LeaseState, install_translation
 from palclient.dialog.services.lease_snapshot import read_lease_snapshot
-from palclient.released_texts import RELEASED_IDS
+from palclient.translation.released_texts import RELEASED_IDS
 
 CAUSES = ["", "a-future-cause", "not-running", "loan-ended", "license-ended"]
 

@@ -33,7 +33,7 @@ from palclient.models import Grant
 from palclient.platforms.clock import monotonic
 from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 from palclient.translation import translate
-from palclient.user_messages import DAMAGED_LINES, FILE_HINTS
+from palclient.translation.user_messages import DAMAGED_LINES, FILE_HINTS
 from palclient.values import Value, replace
 
 DAY_S = 86_400

@@ -21,7 +21,7 @@ from palclient.licenses.file import line_restorer
 from palclient.licenses.file.format_detection import FORMAT_MESSAGES
 from palclient.licenses.file.signing import SignatureStatus, check_signature
 from palclient.text import diagnostics
-from palclient.user_messages import FILE_HINTS
+from palclient.translation.user_messages import FILE_HINTS
 
 KEY = PublisherKey.generate()
 SERVER = Server(name="licenses.example.org", hostid="0A0027000001", port=27000, key="5e" * 32)

@@ -1,5 +1,8 @@
 """Translate end-user messages with gettext, in the ``palclient`` domain.
 
+    user_messages.py   the texts of ``error.user_message``
+    released_texts.py  earlier wordings, which keep existing catalogs working
+
 ``tools/translation_template.sh`` extracts them to ``locale/palclient.pot``.
 """
 
@@ -7,7 +10,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from palclient.released_texts import list_message_ids
+from palclient.translation.released_texts import list_message_ids
 
 DOMAIN = "palclient"
 
