@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -33,12 +32,12 @@ class _PlannedFile(NamedTuple):
     is_discovered: bool  # found by a directory search, rather than selected by the user
 
 
-@dataclass
 class _SearchExtent:
     """The top directories of a search, and the links inside them that it did not follow."""
 
-    trees: set[str] = field(default_factory=set)
-    links: set[str] = field(default_factory=set)
+    def __init__(self) -> None:
+        self.trees: set[str] = set()
+        self.links: set[str] = set()
 
     def record_visit(self, candidate: CandidatePath, visit: VisitResult) -> None:
         self.links.update(visit.links)
