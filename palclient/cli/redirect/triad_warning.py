@@ -49,7 +49,7 @@ def warn_about_replaced_triads(
 
 def _parse_triad(value: str) -> ServerName | None:
     """Parse a list of three servers, even with a trailing comment or the wrong separators."""
-    for text in (value.partition(";")[0], value):
+    for text in (re.split("[;#]", value)[0], value):
         with suppress(ServerNameError):
             servername = parse_servername(_WRONG_SEPARATOR.sub(",", text).strip(", "))
             if servername.is_triad:

@@ -86,7 +86,7 @@ def test_suggested_command_replaces_one_triad_member(redirect, value):
 
 
 def test_suggested_command_omits_value_with_shell_syntax(redirect):
-    write_file("pcs/Cam.ini", f'[License]\nSERVERNAME={TRIAD} ; "$HOME" & more\n')
+    write_file("pcs/Cam.ini", f'[License]\nSERVERNAME={TRIAD} # "$HOME" & more\n')
     assert '--from "OLD_VALUE"' in redirect("--from-host", "oak", "--dry-run", to="6200@yew")
 
 
