@@ -284,5 +284,7 @@ def _is_starved(heap: _BucketHeap[Ticket], now: float) -> bool:
     if not heap:
         return False
     ready_at, _, bucket = heap[0]
-    is_overdue = bucket.queue[0][0] < now - MAX_WAIT_S
+    # A flood of handshakes leaves no idle time, so admit a report before it would be rejected.
+    max_wait_s = MAX_WAIT_S / 2 if bucket.priority is Priority.REPORT else MAX_WAIT_S
+    is_overdue = bucket.queue[0][0] < now - max_wait_s
     return is_overdue and (ready_at <= now or len(bucket.queue) > MAX_BACKLOG)

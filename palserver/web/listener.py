@@ -42,6 +42,9 @@ TRANSIENT_DESCRIPTORS = 2_000
 EVICT_SILENT_AFTER_S = 1.0
 """When descriptors run out, a new connection is closed after this long without a request."""
 
+RELEASE_SILENT_SLOT_AFTER_S = 0.1
+"""A connection that has sent nothing for this long frees its handshake slot for other clients."""
+
 ACCEPT_BATCH_SIZE = 0 if sys.platform == "win32" else 32
 """Extra accepts per wakeup. On Windows, every accept must go through `ResetTolerantProactor`."""
 
@@ -284,7 +287,7 @@ class WebServer:
         try:
             use_tls = self.node.files.tls and await self._wait_to_start_tls(connection, sock)
             connection.is_waiting_for_server = False
-            # Release the slot first, because a silent client never completes its handshake.
+            # Release the slot first, because a stalled client never completes its handshake.
             self._release_handshake_slot(connection)
             tls = self.node.files.tls if use_tls else None
             if tls:
@@ -310,15 +313,27 @@ class WebServer:
         Returns False instead if plain HTTP is allowed and the client is using it.
         """
         try:
-            if self.node.settings.allow_plain:
-                # Until the client sends something, the connection may be evicted as idle.
-                connection.is_waiting_for_server = False
-                if not await handshakes.detect_tls(sock, connections.REQUEST_TIMEOUT_S):
-                    return False
-                connection.is_waiting_for_server = True
+            # A handshake is computed when the client's first message arrives. If silent connections
+            # were admitted, hundreds could start together later and block the event loop.
+            is_tls = await self._detect_tls(connection, sock)
+            if self.node.settings.allow_plain and not is_tls:
+                return False
             await handshakes.wait_for_admission(self.scheduler, connection.address, sock)
         except BaseException:
             sock.close()
             raise
         self._transient[connection] = time.monotonic()  # Restart the eviction timer.
         return True
+
+    async def _detect_tls(self, connection: ClientConnection, sock: socket.socket) -> bool:
+        """Wait for the client's first byte, and return whether it starts a TLS handshake."""
+        # Until the client sends something, the connection may be evicted as idle.
+        connection.is_waiting_for_server = False
+        release_timer = asyncio.get_running_loop().call_later(
+            RELEASE_SILENT_SLOT_AFTER_S, self._release_handshake_slot, connection
+        )
+        try:
+            return await handshakes.detect_tls(sock, connections.REQUEST_TIMEOUT_S)
+        finally:
+            release_timer.cancel()
+            connection.is_waiting_for_server = True

@@ -180,6 +180,24 @@ def test_a_new_client_does_not_wait_behind_the_handshakes_of_a_loop(server, tmp_
         assert not select.select(loop, [], [], 0)[0]
 
 
+def test_silent_connection_takes_neither_handshake_turn_nor_slot(server, tmp_path):
+    """Handshakes that were admitted in advance could all start together."""
+    site = sites.Site(tmp_path, has_tls=True)
+    site.write_license([server], server.vendor)
+    server.start(*site.flags, ahead_s=0)
+    # There is one slot and one turn, and no timeout frees the slot.
+    server.execute(
+        "import asyncio; from palserver.web import accept_queue, connections, scheduler;"
+        "accept_queue.HANDSHAKE_SLOTS = 1;"
+        "accept_queue.CLIENT_TIMEOUT_S = connections.REQUEST_TIMEOUT_S = 3600;"
+        "turns = iter([True]); scheduler.RequestScheduler.wait_for_handshake ="
+        " lambda *_: asyncio.sleep(0, next(turns, False))"
+    )
+    with server.connect(), load.connect(server.port, site.trust) as connection:
+        response, _ = answer(connection, STATUS)
+    assert response.status == 200
+
+
 @pytest.mark.parametrize("value", ["0", "-5", "many", "1.5"])
 def test_a_wrong_limit_is_refused(server, value):
     """The message names the flag."""

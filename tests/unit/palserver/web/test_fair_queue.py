@@ -108,9 +108,7 @@ def test_one_address_alone_gets_the_whole_server(rank):
         server.add(each, "desktop", pause_s=0.5) for each in (Priority.STATUS, Priority.REPORT)
     ]
     server.run(5)
-    assert not server.refused[head]
-    if rank is Priority.CHECKOUT:  # The other two are never in debt, so reports wait for them.
-        assert not server.refused
+    assert not server.refused or rank is Priority.RENEWAL
     assert server.busy_s[head] > 0.95 * 5
     assert all(server.waits[each] for each in others) or rank is Priority.RENEWAL
 
