@@ -29,7 +29,7 @@ OVERLOADED = problem_response(
 REPEAT_RENEWAL_WINDOW_S = 1.0
 """A lease renewed this recently is not at risk, so renewing it again gets a lower priority."""
 
-NEW_CONNECTION_KEY = "palserver.new_connection"
+NEW_CONNECTION_KEY = "is_new_connection"
 """Marks the ASGI scope of a connection's first license request.
 
 Later requests do not show that clients can connect, since an established connection outlives a new
