@@ -38,7 +38,8 @@ def compete(servers):
 def main(servers, seats):
     clients = [Client(servers, reacquire="never", timeout=60) for _ in range(seats)]
     leases = [client.checkout("POOL") for client in clients]
-    threading.Thread(target=compete, args=[servers], daemon=True).start()
+    if leases:
+        threading.Thread(target=compete, args=[servers], daemon=True).start()
     for _ in range(MAX_RUN_TIME_S):
         threading.Thread(target=run_new_application, args=[servers], daemon=True).start()
         now = time.monotonic()

@@ -44,8 +44,9 @@ class ServerMachine(Program):
         self.state = directory / "state"
         self.license = directory / "license.dat"
         self.scheme = "http"
+        # Linux shares the CPU among sessions. Without its own, the server would lose to etcd.
         command = machine.command(
-            *(sys.executable, "-m", "palserver", "run", "--license", self.license),
+            *("setsid", sys.executable, "-m", "palserver", "run", "--license", self.license),
             *("--state-dir", self.state, "--ttl", ttl_s),
         )
         super().__init__(command, directory)

@@ -1,0 +1,151 @@
+"""The master's handover with real firewalls and releases, and sites where it must not happen."""
+# ruff: noqa: F811 - fixtures
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.compat.releases import released
+from tests.support.etcd.cluster import Program
+from tests.support.wheel_install import install, wheel  # noqa: F401 - a fixture
+from tests.system.partial_failures.faults import TO_LICENSE_PORT
+from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
+from tests.system.partial_failures.workload import MAX_GAP_S, Workload
+
+pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
+
+RELEASE_0_8_0 = "55a01205"
+STEPPED_ASIDE = "27000@lic1 stepped aside"
+
+APPLICATION = """
+import sys
+import palclient
+
+assert palclient.__file__.startswith(sys.prefix)
+with palclient.checkout("POOL", servers=sys.argv[1], timeout=30, reacquire="never") as lease:
+    print(lease.master.host, flush=True)
+    while "--hold" in sys.argv and not lease.wait_lost(1):
+        print(lease.master.host, flush=True)
+"""
+
+
+def block_license_port(server, *machines):
+    for machine in machines:
+        server.filter_packets(f"ip saddr {machine.address} {TO_LICENSE_PORT} drop")
+
+
+def current_term(triad):
+    return triad.tertiary.status()["term"]
+
+
+def test_installed_application_keeps_seat_through_handover_and_failback(triad, wheel, tmp_path):
+    installed = install(wheel, frozenset({""}), tmp_path)
+    command = str(installed.programs / "python"), "-I", "-c", APPLICATION, SERVERNAME
+    first_pc, second_pc = triad.clients
+    triad.start()
+    holder = Program(first_pc.command(*command, "--hold"), tmp_path / "holder")
+    triad.cleanup.callback(holder.kill)
+    holder.restart()
+
+    def holds_seat_at(host):
+        assert holder.is_running, holder.said
+        return holder.said.endswith(f"{host}\n")
+
+    wait_for(lambda: holds_seat_at("lic1"), "the first application has a seat")
+    triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
+    # Its renewal is the only traffic so far.
+    wait_for(lambda: holds_seat_at("lic2"), "it renews at the secondary")
+    assert second_pc.run(*command) == "lic2\n"
+    assert STEPPED_ASIDE in str(triad.secondary.status()["warnings"])
+
+    triad.primary.open_firewall()
+    second_pc.run(*command)
+    triad.wait_for_states("master", "standby", "standby")
+    wait_for(lambda: holds_seat_at("lic1"), "it renews at the primary")
+    assert STEPPED_ASIDE not in str(triad.secondary.status())
+
+
+def test_released_clients_cause_handover(triad, watch):
+    triad.start()
+    workload = Workload(triad, source=released(RELEASE_0_8_0))
+    block_license_port(triad.primary, *triad.clients)
+    watch(workload).assert_served(MAX_GAP_S)
+    assert triad.secondary.is_master()
+
+
+def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
+    for server in triad.servers:
+        block_license_port(server, *(peer.machine for peer in triad.servers))
+    triad.start()
+    workload = Workload(triad)
+    term = current_term(triad)
+    triad.primary.stop()
+    wait_for(triad.secondary.is_master, "the secondary takes over")
+    triad.primary.restart()
+    triad.wait_for_states("master", "standby", "standby")
+    watch(workload).assert_served(MAX_GAP_S)
+    assert current_term(triad) == term + 2
+
+
+def start_proxy(triad, server):
+    script = Path(__file__).with_name("tcp_proxy.py")
+    command = server.machine.command(sys.executable, script, server.machine.address, LICENSE_PORT)
+    proxy = Program(command, server.folder / "proxy")
+    triad.cleanup.callback(proxy.kill)
+    proxy.restart()
+    server.command += ["--listen", "127.0.0.1"]
+    return proxy
+
+
+def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
+    triad.enable_tls()
+    proxies = [start_proxy(triad, server) for server in triad.servers]
+    triad.start()
+    workload = Workload(triad)
+    term = current_term(triad)
+    watch(workload).assert_served(MAX_GAP_S)
+    assert current_term(triad) == term
+
+    proxies[0].kill()
+    watch(workload).assert_served(MAX_GAP_S)
+    assert triad.secondary.is_master()
+
+
+@pytest.mark.parametrize("ttl_s", [60])
+def test_master_does_not_hand_over_to_released_secondary(triad, watch):
+    """That release reports no stranded clients, but it still takes over after a crash."""
+    triad.secondary.environment["PYTHONPATH"] = str(released(RELEASE_0_8_0).folder)
+    triad.start()
+    assert "palserver/0.8.0" in triad.secondary.said
+    workload = Workload(triad)
+    term = current_term(triad)
+    block_license_port(triad.primary, *triad.clients)
+    workload.watch(max_s=12)
+    assert current_term(triad) == term
+
+    triad.primary.power_off()
+    watch(workload).assert_served(MAX_GAP_S)
+
+
+def test_one_blocked_client_does_not_move_master(triad, watch):
+    block_license_port(triad.primary, triad.clients[1])
+    triad.start()
+    workload = Workload(triad)
+    term = current_term(triad)
+    blocked = Workload(triad, host="pc2", seats=0)
+    watch(workload).assert_served(MAX_GAP_S)
+    assert blocked.times_of("granted") == []
+    assert current_term(triad) == term
+
+
+def test_handover_for_one_client_is_undone_if_it_strands_others(triad, watch):
+    block_license_port(triad.secondary, triad.clients[0])
+    block_license_port(triad.primary, triad.clients[1])
+    triad.start()
+    term = current_term(triad)
+    Workload(triad, host="pc2", seats=0)
+    wait_for(triad.secondary.is_master, "the only client moves the master")
+    watch(Workload(triad)).assert_served(MAX_GAP_S)
+    assert triad.primary.is_master()
+    assert current_term(triad) == term + 2
