@@ -16,7 +16,7 @@ Build
 Test one part; each target installs the tools that it needs
   test-portable         every test without the mark "slow" (15 min)
   test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
-  test-partial-failures 25 faults of one machine of a triad (Linux, root; 15 min)
+  test-partial-failures 25 faults of one machine of a triad (Linux, root; 25 min)
   test-handovers        only an unreachable master and an unreachable etcd leader (1 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
@@ -310,9 +310,9 @@ host-tools:
 test-hosts: $(READY) etcd host-tools
 	$(BIN)/python -m pytest tests/system/hosts
 
-# Options: CASES='disk and master' JOBS=3
+# Options: CASES='disk and master' JOBS=2
 test-partial-failures: $(READY) etcd host-tools
-	$(BIN)/python -m pytest -n $(or $(JOBS),3) -k '$(CASES)' tests/system/partial_failures
+	$(BIN)/python -m pytest -n $(or $(JOBS),2) -k '$(CASES)' tests/system/partial_failures
 
 test-handovers: $(READY) etcd host-tools
 	$(BIN)/python -m pytest tests/system/partial_failures/test_handovers.py

@@ -22,6 +22,7 @@ jobs:
           - test-python-latest
           - test-compat test-restart
           - test-triad
+          - test-handovers
           - test-gui test-browser test-proxies
           - test-bundle test-clusters test-powershell
           - test-windows-system
@@ -29,7 +30,8 @@ jobs:
     # Some targets install Debian packages, which needs root.
     container:
       image: python:3.11-bookworm
-      options: --init
+      # Network namespaces need privileges.
+      options: --init ${{ matrix.targets == 'test-handovers' && '--privileged' || '' }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v7

@@ -1,6 +1,7 @@
 """Which HTTP requests count as evidence that clients can or cannot reach a real master.
 
-The triad simulation tests the decisions that follow, and tests/system/hosts uses real firewalls.
+The triad simulation tests the decisions that follow, and tests/system/partial_failures uses real
+firewalls.
 """
 
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -26,7 +26,8 @@ assert palclient.__file__.startswith(sys.prefix)
 with palclient.checkout("POOL", servers=sys.argv[1], timeout=30, reacquire="never") as lease:
     print(lease.master.host, flush=True)
     while "--hold" in sys.argv and not lease.wait_lost(1):
-        print(lease.master.host, flush=True)
+        if master := lease.master:
+            print(master.host, flush=True)
 """
 
 
@@ -113,7 +114,7 @@ def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
 
 
 @pytest.mark.parametrize("ttl_s", [60])
-def test_master_does_not_hand_over_to_released_secondary(triad, watch):
+def test_master_does_not_hand_over_to_released_secondary(triad):
     """That release reports no stranded clients, but it still takes over after a crash."""
     triad.secondary.environment["PYTHONPATH"] = str(released(RELEASE_0_8_0).folder)
     triad.start()
@@ -125,7 +126,7 @@ def test_master_does_not_hand_over_to_released_secondary(triad, watch):
     assert current_term(triad) == term
 
     triad.primary.power_off()
-    watch(workload).assert_served(MAX_GAP_S)
+    workload.watch().assert_served(MAX_GAP_S)
 
 
 def test_one_blocked_client_does_not_move_master(triad, watch):
@@ -139,13 +140,13 @@ def test_one_blocked_client_does_not_move_master(triad, watch):
     assert current_term(triad) == term
 
 
-def test_handover_for_one_client_is_undone_if_it_strands_others(triad, watch):
+def test_handover_for_one_client_is_undone_if_it_strands_others(triad):
     block_license_port(triad.secondary, triad.clients[0])
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
     term = current_term(triad)
     Workload(triad, host="pc2", seats=0)
     wait_for(triad.secondary.is_master, "the only client moves the master")
-    watch(Workload(triad)).assert_served(MAX_GAP_S)
+    Workload(triad).watch().assert_served(MAX_GAP_S)
     assert triad.primary.is_master()
     assert current_term(triad) == term + 2
