@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 
@@ -420,3 +420,8 @@ def test_the_working_directory_is_no_config_directory(monkeypatch: pytest.Monkey
     monkeypatch.setattr("platformdirs.PlatformDirs.site_config_dir", property(lambda _: entries))
     _user, *sites = [path for _, path in list_config_directories("palclient")]
     assert sites == [site]
+
+
+def test_config_field_types_resolve_in_package() -> None:
+    """Config names the package as its module, which is where annotations are looked up."""
+    assert get_type_hints(Config)["servername"].__name__ == "ServerName"
