@@ -77,6 +77,7 @@ ACTING = (
 """Modules with side effects inside pure packages."""
 
 SHARED = (
+    "palclient.connection_settings",
     "palclient.errors",
     "palclient.events",
     "palclient.formats",
