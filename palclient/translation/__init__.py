@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from palclient.translation.released_texts import list_message_ids
-
 DOMAIN = "palclient"
 
 
@@ -48,6 +46,9 @@ def translate(text: str, /, **values: object) -> str:
     If the catalog has no entry for ``text``, fall back to the message's wordings in earlier
     releases (its old msgids), newest first, and finally to the untranslated text.
     """
+    # Imported lazily to keep startup fast.
+    from palclient.translation.released_texts import list_message_ids
+
     for message_id in list_message_ids(text):
         translated = _look_up(message_id)
         if translated is not None:
