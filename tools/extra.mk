@@ -130,7 +130,8 @@ soak: $(READY)
 
 # A program needs the C library that it was built for, or a later one. conda-forge builds its Python
 # for an old one, so the zip gets that Python where micromamba can fetch it.
-ifeq ($(shell uname -s; command -v micromamba >/dev/null && echo micromamba),Linux micromamba)
+# `|| true`: dash exits with 127 for a missing command, and make then prints the output.
+ifeq ($(shell uname -s; command -v micromamba >/dev/null && echo micromamba || true),Linux micromamba)
 BUNDLE        := $(VENV)-bundle-conda
 BUNDLE_PYTHON := $(VENV)-bundle-python/bin/python
 GLIBC         ?= 2.28
@@ -338,4 +339,5 @@ test-clusters:
 	@$(MAKE) -s --no-print-directory VENV=$(ENGINES) REQUIREMENTS=requirements/engines.txt venv || \
 	    { echo 'The packages of requirements/engines.txt could not be installed, so no engine was' \
 	        'tested. They need a package index, which pip must reach.' >&2; exit 1; }
-	$(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')
+	sh tools/isolate_network.sh \
+	    $(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')

@@ -44,7 +44,10 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start Ray once, and connect to it."""
     with pytest.MonkeyPatch.context() as patch:
         # Ray writes a file there, which the drivers of this cluster need.
-        patch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
+        home = tmp_path_factory.mktemp("home")
+        patch.setenv("HOME", str(home))
+        # Without this file, Ray queries cloud metadata addresses even if its statistics are off.
+        (home / "ray_bootstrap_config.yaml").write_text("{}")
         patch.setenv("RAY_USAGE_STATS_ENABLED", "0")
         # Its servers listen on the loopback interface then.
         patch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
