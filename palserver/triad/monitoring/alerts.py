@@ -34,9 +34,10 @@ def data_loss_alerts(
         yield "etcd is new or was restored. A server is recovering the seats from its local copy."
     if wall_s < meta.repaired_s + ALERT_RETENTION_S:
         yield (
-            "etcd was restored from a snapshot or has lost data. The seats were recovered from a"
-            f" server's local copy at {format_utc(meta.repaired_s)}. Seats granted while that"
-            " server was offline are not counted."
+            "etcd was restored from a snapshot or has lost data. The restore is complete: the"
+            f" seats were recovered from a server's local copy at {format_utc(meta.repaired_s)}."
+            " Seats granted after that copy was saved are not counted. This warning clears after"
+            " a day."
         )
 
 

@@ -37,11 +37,12 @@ class SnapshotRollbackDetector:
     """Infers from client requests that the triad was rolled back, and provides a warning.
 
     ``local_lineage`` describes the local copy at startup. Requests are ignored while the triad's
-    cluster ID differs from that copy's.
+    cluster ID differs from that copy's, and for a day after etcd was rebuilt.
     """
 
     def __init__(self, local_lineage: SeatTableLineage) -> None:
         self._startup_cluster_id = local_lineage.meta.cluster
+        self._startup_repaired_s = local_lineage.meta.repaired_s
         self._renewal_counts = Counter[str]()
         self._window_started_at = LONG_AGO
         self._detected_at = LONG_AGO
@@ -58,6 +59,12 @@ class SnapshotRollbackDetector:
         # After a cluster is replaced or merged, clients still report the previous cluster's terms.
         is_new_cluster = lineage.meta.cluster != self._startup_cluster_id
         if is_new_cluster or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S:
+            return
+        # A repair of etcd raises the term above any that clients know. It also takes several quick
+        # elections, during which clients retry and may learn of a term before this server does.
+        repaired_s = lineage.meta.repaired_s
+        is_repaired_since_startup = repaired_s != self._startup_repaired_s
+        if is_repaired_since_startup and clock.wall_s() < repaired_s + ALERT_RETENTION_S:
             return
         now = clock.elapsed_s()
         has_window_expired = now > self._window_started_at + WINDOW_S

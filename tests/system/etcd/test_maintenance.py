@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 import shutil
+import subprocess
 from functools import partial
 
 from tests.support.etcd.embedded import wait_until_whole
@@ -11,6 +12,7 @@ from tests.support.etcd.maintenance import (
 from tests.support.etcd.triad import LIMIT_S, assert_kept
 from tests.support.processes import wait_until
 from tests.support.systems import needs_linux
+from tools.markdown import ROOT, blocks
 
 pytestmark = needs_linux("several loopback addresses")
 
@@ -70,13 +72,24 @@ def test_from_three_servers_to_one(site):
     assert_kept(site, loan)
 
 
+def run_guide_commands(command, node):
+    """Run the guide's block that contains ``command`` on a stopped server's directories."""
+    page = blocks(ROOT / "docs/howto/server-maintenance.md")
+    (script,) = [block.text for block in page if block.kind == "sh" and command in block.text]
+    for old, new in (
+        ("systemctl", "true"),
+        ("palserver", node.state.name),
+        ("/var/lib", "."),
+        ("/var/backups", "backups"),
+    ):
+        script = script.replace(old, new)
+    subprocess.run(["sh", "-ec", script], cwd=node.state.parent, timeout=LIMIT_S, check=True)
+
+
 def test_a_triad_is_restored_from_the_backups_of_its_machines(site):
     """The backups have no data of etcd. A program goes on, although it has seen later masters."""
     site.start()
     loan = site.take(for_s=3600).body
-
-    def backup_of(node):
-        return node.state.with_name("backup")
 
     def restart(node, meanwhile=lambda: None):
         wait_until_whole(site)
@@ -85,11 +98,8 @@ def test_a_triad_is_restored_from_the_backups_of_its_machines(site):
         site.start(node)
 
     with site.program() as (client, lease):
-        without_etcd = shutil.ignore_patterns("etcd")
         for node in site.nodes:
-            restart(
-                node, partial(shutil.copytree, node.state, backup_of(node), ignore=without_etcd)
-            )
+            restart(node, partial(run_guide_commands, "tar -czf", node))
         assert_goes_on(site, client, lease)
         for _ in range(3):
             restart(site.wait_for_master())
@@ -97,11 +107,14 @@ def test_a_triad_is_restored_from_the_backups_of_its_machines(site):
 
         site.close()
         for node in site.nodes:
-            shutil.rmtree(node.state)
-            backup_of(node).rename(node.state)
+            run_guide_commands("tar -xzf", node)
+            assert not (node.state / "etcd").exists()
         assert site.start().status()["term"] > later.grant.term
         assert_kept(site, loan)
         assert checkouts_of_ann(site.primary) == 1
         assert_goes_on(site, client, lease)
         with client.checkout("F", offline="never") as last:
             assert last.grant.seq > later.grant.seq
+        for node in site.nodes:
+            assert "restore is complete" in node.warnings()
+            assert "delete the etcd" not in node.warnings()

@@ -1,0 +1,39 @@
+"""The advice to rebuild etcd appears after a rollback, but not once etcd has been rebuilt."""
+
+import pytest
+
+from palserver import clock
+from palserver.model.requests import ClientCall, Renew
+from palserver.triad.monitoring.alerts import ALERT_RETENTION_S
+from palserver.triad.monitoring.rollback import RETRY_THRESHOLD, SnapshotRollbackDetector
+from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetadata, WriteId
+
+TERM = 1003
+
+pytestmark = pytest.mark.parametrize("after_term", [5, TERM + 1], ids=["retries", "later-term"])
+
+
+def make_lineage(repaired_s):
+    return SeatTableLineage(WriteId(TERM), SeatTableMetadata(cluster="c", repaired_s=repaired_s))
+
+
+def warns_after_retries(at_startup, current, after_term):
+    detector = SnapshotRollbackDetector(at_startup)
+    call = ClientCall(token=1, request=Renew(ids=("a",)), park_s=1, after_term=after_term)
+    for _ in range(RETRY_THRESHOLD):
+        detector.inspect_request(call, current, is_master=False)
+    return any(detector.warnings())
+
+
+def test_no_warning_after_rebuild(after_term):
+    assert not warns_after_retries(make_lineage(0), make_lineage(clock.wall_s()), after_term)
+
+
+def test_warning_after_revert_to_snapshot_of_rebuilt_triad(after_term):
+    snapshot = make_lineage(clock.wall_s())
+    assert warns_after_retries(snapshot, snapshot, after_term)
+
+
+def test_detection_resumes_one_day_after_rebuild(after_term):
+    current = make_lineage(clock.wall_s() - ALERT_RETENTION_S - 1)
+    assert warns_after_retries(make_lineage(0), current, after_term)
