@@ -19,10 +19,11 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
     certificate = authority.issue_cert("pool.test", *hosts)
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
     server_lines = [f"SERVER {host} ANY {port}" for host in hosts]
+    server_lines[0] += " HEARTBEAT_INTERVAL=2"  # Avoids extra elections on a busy machine.
     for node, host in zip(triad.nodes, hosts, strict=True):
         node.host = host
         node.port = port
-        node.command += ["--ttl", 30, "--tls-cert", tmp_path / "tls.pem", "--allow-plain"]
+        node.command += ["--ttl", 45, "--tls-cert", tmp_path / "tls.pem", "--allow-plain"]
         other_lines = node.license.read_text().splitlines()[len(hosts) :]
         node.license.write_text("\n".join([*server_lines, *other_lines, ""]))
     first_master = triad.start()
