@@ -24,6 +24,9 @@ sys.modules["palclient.tk"] = types.SimpleNamespace(
 runpy.run_path(sys.argv[1], run_name="__main__")
 """
 
+EVALUATION_BLOCKS = 3
+"""The number of code blocks in run-a-server.md before "Install the server"."""
+
 
 class Reader:
     """Only the host, the port and the root folder are not those of the page.
@@ -51,11 +54,14 @@ class Reader:
             reserved.close()
         return port
 
-    def follow(self, page, after=lambda _: None):
-        """Save the files and run the commands of a page; ``after`` is called with each command."""
+    def follow(self, page, after=lambda _: None, part=slice(None)):
+        """Save the files and run the commands of a page; ``after`` is called with each command.
+
+        ``part`` selects a range of the page's code blocks.
+        """
         blocks = []
         run_blocks(ROOT / "docs" / "howto" / page, blocks.append)
-        for block in blocks:
+        for block in blocks[part]:
             if block.kind in {"py", "ini"}:
                 (self.folder / block.text.split()[1]).write_text(self._here(block.text))
             elif block.kind == "sh":
@@ -141,7 +147,7 @@ def run_a_license_server(reader):
         elif "reread" in command:
             assert Wire(reader.port).take(feature="SKETCH").status == 201
 
-    reader.follow("run-a-server.md", after)
+    reader.follow("run-a-server.md", after, slice(EVALUATION_BLOCKS, None))
     assert reader.commands_to_a_seat == 3 + 1  # the last one is the client's
     assert not Wire(reader.port).status().get("warnings")
     assert "acme.opt" in reader.output_of("palserver check")

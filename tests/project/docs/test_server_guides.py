@@ -8,7 +8,13 @@ from contextlib import ExitStack
 import pytest
 
 from palserver import cli
-from tests.support.guides import Reader, run_a_license_server, ship_an_application
+from tests.support.console import Visitor
+from tests.support.guides import (
+    EVALUATION_BLOCKS,
+    Reader,
+    run_a_license_server,
+    ship_an_application,
+)
 from tests.support.servers import Wire
 from tests.support.wheel_install import install, wheel  # noqa: F401
 from tools.markdown import ROOT
@@ -68,6 +74,13 @@ def test_the_guides_for_publishers(reader):
     shutil.move(reader.folder / "Sketch.ini", own)
     assert "master" in reader.run("palclient status --app Sketch --ini-name Sketch.ini")
     assert reader.use_program("sketch.py") == "Seat until 2041-12-31\n"
+
+
+@pytest.mark.real
+def test_evaluator_gets_seat_from_server_guide_alone(reader):
+    reader.follow("run-a-server.md", part=slice(EVALUATION_BLOCKS))
+    assert reader.output_of("palclient exec") == "I have a seat."
+    assert "SKETCH" in Visitor(Wire(reader.port)).get("/").body
 
 
 @pytest.mark.real

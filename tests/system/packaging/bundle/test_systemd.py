@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from palclient import checkout
-from tests.support.guides import answer
+from tests.support.guides import EVALUATION_BLOCKS, answer
 from tests.support.ports import free_ports
 from tests.support.processes import wait_until
 from tests.support.servers import HOST, Wire
@@ -112,7 +112,7 @@ def wait_until_served(guest):
 
 def test_three_commands_give_a_service_that_survives_a_reboot(guest):
     """And a crash. The client is outside the guest, and checks the signatures."""
-    page = [each for each in blocks(ROOT / "docs/howto/run-a-server.md") if each.kind == "sh"]
+    page = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCKS:]
     guest.run("! command -v python3")
     guest.run(page[0].text)
     key, text = answer(guest.run("cat /etc/palserver/request.json").encode())

@@ -43,7 +43,7 @@ def renewed_for(site, *ids):
         (0, 120, False, 0, ""),
         (4_000 * 0.002, 120, False, 0, ""),
         (CAMPUS_S, 120, False, 360, ""),
-        (74, 120, False, 600, ""),  # the limit that capacity.md states
+        (74, 120, False, 600, ""),  # the basis of the limits in capacity.md
         (75, 120, False, 600, "A TTL of 600 s is too short"),
         (CAMPUS_S, 700, False, 0, ""),
         (0, 1, True, 0, ""),
