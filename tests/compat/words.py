@@ -32,6 +32,8 @@ def texts_in(source, package):
     paths = [*(source.folder / package).rglob("*.py")]
     if package == "fakeserver":  # its fixtures, since 0.7.0
         paths += source.folder.glob("palclient/pytest_plugin.py")
+        # The fixtures share this table with the client, since 0.9.0.
+        paths += source.folder.glob("palclient/connection_settings.py")
     if package != "palserver":  # the pytest plugin, since 0.8.0
         paths += source.folder.glob("pytest_palclient.py")
     return set().union(*(texts_in_code(path.read_bytes()) for path in paths))
