@@ -164,8 +164,12 @@ def _plan_discovered_file(
     if isinstance(result, FileOutcome):
         return result
     warnings = tuple(search_filter.warn_if_ambiguous(file, classifications))
-    # `intern` saves memory by sharing equal tuples between files.
-    return replace(result, warnings=intern(result.warnings + warnings)) if warnings else result
+    if not warnings:
+        return result
+    # `intern` saves memory by sharing equal tuples. Equal warnings can differ in their sections.
+    sections = tuple(warning.section for warning in warnings)
+    shared_warnings, _ = intern((result.warnings + warnings, sections))
+    return replace(result, warnings=shared_warnings)
 
 
 def _list_editable(entries: Iterable[IniEntry]) -> list[IniEntry]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from copy import copy
+from dataclasses import dataclass, fields, replace
 from enum import Enum
 from functools import lru_cache
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from palclient.errors import ConfigError, explain
 from palclient.formats.ini import IniWarning
@@ -50,9 +51,28 @@ class Advisory(IniWarning):
 
 
 class OwnershipAdvisory(Advisory):
-    """A warning that the changed entry in ``section`` may belong to another application."""
+    """A warning that the changed entry in ``section`` may belong to another application.
+
+    Only the summary uses the section. This compares, prints and pickles as a plain `Advisory`,
+    which older releases can load.
+    """
 
     section: str
+
+    def _as_base(self) -> Advisory:
+        return Advisory(line=self.line, column=self.column, message=self.message)
+
+    def __eq__(self, other: object) -> bool:
+        return self._as_base() == other
+
+    def __hash__(self) -> int:
+        return hash(self._as_base())
+
+    def __repr__(self) -> str:
+        return repr(self._as_base())
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return self._as_base().__reduce__()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,11 +216,34 @@ class FileOutcome:
     warnings: tuple[IniWarning, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
 class UnrelatedEntryOutcome(FileOutcome):
-    """The outcome for a file whose SERVERNAME, in ``section``, belongs to another application."""
+    """The outcome for a file whose SERVERNAME, in ``section``, belongs to another application.
 
-    section: str
+    Only the summary uses the section. This compares, prints and pickles as a plain `FileOutcome`,
+    which older releases can load.
+    """
+
+    __slots__ = ("section",)
+    section: str  # Not a dataclass field, so that `asdict` gives every outcome the same keys.
+
+    def __init__(self, *, section: str = "", **members: Any) -> None:
+        super().__init__(**members)
+        object.__setattr__(self, "section", section)
+
+    def _as_base(self) -> FileOutcome:
+        return FileOutcome(**{field.name: getattr(self, field.name) for field in fields(self)})
+
+    def __eq__(self, other: object) -> bool:
+        return self._as_base() == other
+
+    def __hash__(self) -> int:
+        return hash(self._as_base())
+
+    def __repr__(self) -> str:
+        return repr(self._as_base())
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return copy, (self._as_base(),)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,13 +2,16 @@
 
 import json
 import os
+import pickle
 import shlex
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
 from palclient.cli import main
-from palclient.redirect import plan_redirect, search_gaps
+from palclient.redirect import FileOutcome, plan_redirect, search_gaps
+from palclient.redirect.results import Advisory
 from palclient.redirect.worker_pool import TimeoutResult
 from tests.support.redirect_fleet import CLIENT, NEW, SCANNER, write_file
 
@@ -48,6 +51,28 @@ def test_changes_without_evidence_are_grouped_by_name_and_section(redirect, argu
     assert scanner.startswith("warning: scan.ini [Scanner] (2 files), such as pcs/a/scan.ini, ")
     assert ftp.startswith("warning: SCAN.INI [FTP] (1 file), pcs/b/SCAN.INI, line 4: ")
     assert output.count("--ini-name") == (0 if "--ini-name" in arguments else 1)
+
+
+def test_equal_warnings_keep_their_sections(redirect):
+    write_file("pcs/a/device.ini", "[Scanner]\nServerName=lic1\n")
+    write_file("pcs/b/device.ini", "[Plotter]\nServerName=lic1\n")
+    output = redirect()
+    assert "device.ini [Scanner]" in output
+    assert "device.ini [Plotter]" in output
+
+
+def test_report_pickles_compares_and_prints_as_released_classes(tmp_path):
+    write_file(tmp_path / "odbc.ini", "[Sales]\nServername=db1\n")
+    write_file(tmp_path / "scan.ini", SCANNER)
+    report = plan_redirect([tmp_path], to=NEW).apply(journal=tmp_path / "journal")
+    loaded = pickle.loads(pickle.dumps(report))  # noqa: S301
+    skipped, changed = loaded.outcomes
+    assert type(skipped) is FileOutcome
+    assert type(changed.warnings[0]) is Advisory
+    assert loaded == report
+    assert hash(loaded) == hash(report)
+    assert repr(loaded) == repr(report)
+    assert asdict(skipped) == asdict(report.outcomes[0])
 
 
 def test_unrelated_file_selected_by_value_is_named(redirect):
