@@ -20,7 +20,8 @@ class SettingsFiles(Value):
         site: The site's file, if ``main`` inherits its settings.
         empty: The files that were passed because their SERVERNAME is empty, in search order.
         prefers_empty: Whether those take precedence, as they do for a server that the user entered
-            or saved. Otherwise, they only supply the settings that ``main`` omits.
+            or saved. Otherwise, they only supply the settings that ``main`` omits, and never the
+            access key, which may be meant for other servers.
     """
 
     main: IniDocument | None
@@ -33,7 +34,9 @@ class SettingsFiles(Value):
         if setting.key in list_user_overrides(self.main):
             return self.main
         document = self.choose_site_or_main(setting.key)
-        if not self.empty or (get_value(document, setting) and not self.prefers_empty):
+        if not self.empty:
+            return document
+        if not self.prefers_empty and (setting.is_secret or get_value(document, setting)):
             return document
         return next((other for other in self.empty if get_value(other, setting)), document)
 

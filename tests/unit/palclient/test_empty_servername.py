@@ -139,9 +139,17 @@ def test_saving_fills_in_empty_value(write_ini, tmp_path, encoding, has_site):
 def test_site_server_prefers_site_settings(write_ini):
     write_ini("application", "", make_settings("installer"))
     write_ini("site", "1@site")
-    assert_settings(find_servername(), "installer")
+    assert Path(find_servername().tls.ca_file).stem == "installer"
+    assert "installer:8080" in str(find_servername().proxy.choice)
     write_ini("site", "1@site", make_settings("site"))
     assert_settings(find_servername(), "site")
+
+
+@each_location
+def test_access_key_is_not_sent_to_site_server(write_ini, location):
+    write_ini(location, "", make_settings("installer"))
+    write_ini("site", "1@site")
+    assert find_servername().access_key is None
 
 
 def test_emptied_user_file_still_inherits_site_settings(write_ini):
