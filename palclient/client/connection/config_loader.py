@@ -161,6 +161,18 @@ class ConfigLoader:
         loader.error = copy(error)
         return loader
 
+    def copy_if_emptied(self) -> ConfigLoader | None:
+        """Return a loader for new checkouts if the latest load skipped the emptied INI file in use.
+
+        They use the servers found after that file. Existing leases keep this loader's servers.
+        """
+        result = self._latest_load
+        if not isinstance(result, _LoadResult) or not _is_emptied(self.config, result.config):
+            return None
+        other = self.copy_for_process(self._routes)
+        other._latest_load = result
+        return other
+
     def _copy(self, routes: RouteCache) -> ConfigLoader:
         other = ConfigLoader(self.search_options, self.transport_factory)
         other._routes = routes
@@ -572,7 +584,7 @@ class ConfigLoader:
         An installer that blanks the value must not move running clients to another file's servers.
         """
         config = self.config
-        if config and SearchStep(place=config.source, found=EMPTY_SERVERNAME) in new_config.trail:
+        if config and _is_emptied(config, new_config):
             raise ConfigError(f"{config.path}: SERVERNAME is empty.", path=config.path)
 
     def _check_missing_file(self, new_config: Config) -> None:
@@ -599,6 +611,13 @@ class ConfigLoader:
 def _log_warnings(config: Config, warnings: tuple[str, ...]) -> None:
     """Log warnings about settings in ``config`` that have no effect."""
     replace(config, ignored=warnings).report_ignored()
+
+
+def _is_emptied(previous: Config | None, current: Config) -> bool:
+    """Return whether SERVERNAME is now empty in the INI file that ``previous`` was read from."""
+    if previous is None:
+        return False
+    return SearchStep(place=previous.source, found=EMPTY_SERVERNAME) in current.trail
 
 
 def _is_up_to_date(result: _LoadResult) -> bool:

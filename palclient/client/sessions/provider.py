@@ -52,7 +52,7 @@ class SessionProvider:
     """Opens a client's session on first use. Shared by clients created with ``with_options``.
 
     Attributes:
-        config_loader: The client's `ConfigLoader`. A forked child replaces it.
+        config_loader: The client's `ConfigLoader`. A fork or an emptied SERVERNAME replaces it.
         holder: The user, host and process to report in checkouts. Set on first use.
     """
 
@@ -140,6 +140,9 @@ class SessionProvider:
         loader = self.config_loader
         route = loader.active_route
         if self._needs_config_load:
+            if replacement := loader.copy_if_emptied():
+                loader = replacement
+                self.config_loader = replacement
             try:
                 route = loader.apply()
                 loader.active_route = route

@@ -226,6 +226,27 @@ def test_running_client_keeps_servers_when_servername_is_emptied(day, monkeypatc
     assert str(client.config.servername) == SERVERNAME
 
 
+def test_top_level_checkout_past_emptied_servername_does_not_move_older_lease(day, monkeypatch):
+    monkeypatch.setattr("palclient.environment.find_application_directory", lambda: str(day.folder))
+    first_ini = day.folder / "first.ini"
+    first_ini.write_text(day.admin.ini.read_text())
+    keys = day.admin.arguments["publisher_keys"]
+    arguments = {"ini_names": ("first.ini", "site.ini"), "publisher_keys": keys}
+    older_lease = day.checkout(palclient, **arguments)
+    site_servers = day.admin.move(TWO)
+    first_ini.write_text("[License]\nSERVERNAME=\n")
+    with day.checkout(palclient, **arguments):
+        assert site_servers.in_use() == 1
+    day.old.is_off = True
+    day.office.wait(100)
+    assert site_servers.in_use() == 0
+    # A real redirect still moves it.
+    first_ini.write_text(day.admin.ini.read_text())
+    day.office.wait(100)
+    assert older_lease.valid
+    assert site_servers.in_use() == 1
+
+
 @pytest.mark.parametrize("gone_s", [0, 9, 11])
 def test_the_settings_of_the_site_count_for_ten_seconds_after_its_file_has_gone(
     day, monkeypatch, gone_s
