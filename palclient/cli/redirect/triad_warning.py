@@ -90,6 +90,9 @@ def _format_command(old_value: str, new_value: str, options: argparse.Namespace)
         "--every-user": options.every_user,
         "--allow-group-change": options.allow_group_change,
         "--preserve-mtime": options.preserve_mtime,
+        # A preview must not suggest a command that writes.
+        "--dry-run": options.dry_run,
+        "--check": options.check,
     }
     words += [flag for flag, is_set in switches.items() if is_set]
     # A value's comment can contain anything, and no quoting is safe in every shell.

@@ -104,6 +104,7 @@ def test_suggested_command_replaces_one_triad_member(redirect, value):
     output = redirect("--from-host", "oak", "--ini-name", "my cam.ini", "--dry-run", to="6200@yew")
     (warning,) = find_lines(output, "warning: --to")
     command = shlex.split(warning.partition("use: ")[2])
+    command.remove("--dry-run")  # A preview suggests another preview.
     assert main([*command[command.index("redirect") :], "--journal", "journal"]) == 0
     for client in clients:
         assert client.read_text() == "[License]\nSERVERNAME=6200@elm,6200@yew,6200@ash\n"
