@@ -57,7 +57,7 @@ ARRIVAL_S = 400.0
 """The desktops take their seats evenly over this time, or more slowly if the server is busy."""
 
 REAL_PAUSE_S = 4.0
-"""Real clients arrive early: they share an address, which a saturated server would throttle."""
+"""Real clients arrive early, before the desktops can saturate the server."""
 
 MAX_ARRIVING = 8
 """Checkouts in progress. Without a limit, they could overload the server before the outage."""
