@@ -17,7 +17,7 @@ Test one part; each target installs the tools that it needs
   test-portable         every test without the mark "slow" (15 min)
   test-hosts            three servers on virtual hosts of their own (Linux, root; 5 min)
   test-partial-failures 25 faults of one machine of a triad (Linux, root; 25 min)
-  test-handovers        only an unreachable master and an unreachable etcd leader (1 min)
+  test-handovers        only an unreachable master and an unreachable etcd leader (2 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running programs against new ones, with real servers and TLS (Linux; 1 min)
   test-desktop          the dialogs, and the example programs with windows
