@@ -5,12 +5,15 @@ These tests run the real servers and client flows on a virtual clock, with the d
 
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
+from itertools import cycle
 from unittest.mock import patch
 
 import pytest
 
 from palclient.events import Lost
 from palclient.models import ServerName
+from palserver.triad.election.handover import QUIET_PERIOD_S
 from tests.simulation.etcd_triad import stepping
 from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.clients import VirtualClient
@@ -18,6 +21,45 @@ from tests.simulation.fake_triad.history import FEATURE
 
 PROFILE = replace(PROFILES["one fault"], ttl_s=120.0, seats=50, clients=0)
 DEFAULT_TIMEOUT_S = 10.0
+
+
+class LoadBalancer:
+    """One address that forwards each request to the server that ``choose_server`` returns."""
+
+    name = "balancer"
+    accepts = True
+
+    def __init__(self, choose_server):
+        self._choose_server = choose_server
+        self._servers_by_request = {}
+
+    def ask(self, key, request, reply):
+        """Forward a request."""
+        server = self._choose_server()
+        self._servers_by_request[key] = server
+        server.ask(key, request, reply)
+
+    def client_gone(self, key):
+        """Close the forwarded connection."""
+        if server := self._servers_by_request.get(key):
+            server.client_gone(key)
+
+
+class BackloggedServer:
+    """A server as seen by a client whose connection it does not accept until ``accept_at``."""
+
+    accepts = True
+
+    def __init__(self, server, accept_at):
+        self.name = server.name
+        self.client_gone = server.client_gone
+        self._server = server
+        self._accept_at = accept_at
+
+    def ask(self, key, request, reply):
+        """Deliver a request once the connection is accepted."""
+        world = self._server.world
+        world.at(max(world.now, self._accept_at), partial(self._server.ask, key, request, reply))
 
 
 class SimulatedTriad:
@@ -52,6 +94,12 @@ class SimulatedTriad:
         )
         client.on_event = lambda _, event: self.events.append(event)
         history.clients.append(client)
+        return client
+
+    def add_client_behind(self, balancer):
+        """Start a client whose SERVERNAME lists only the load balancer."""
+        client = self.add_client(servers=slice(1))
+        client.nodes = (balancer,)
         return client
 
     def block(self, server, *senders):
@@ -262,6 +310,54 @@ def test_dropped_idle_connection_causes_no_election(triad):
 
 def test_client_that_lists_only_a_standby_causes_no_election(triad):
     assert not triad.checkout(triad.add_client(servers=slice(1, 2)))
+    assert triad.elected == []
+
+
+def test_round_robin_load_balancer_causes_no_election(triad):
+    client = triad.add_client_behind(LoadBalancer(cycle(triad.history.nodes).__next__))
+    assert triad.checkout(client)
+    triad.advance(QUIET_PERIOD_S)
+    assert triad.checkout(client)  # The master's address now leads to the standbys first.
+    assert triad.elected == []
+
+
+def test_load_balancer_that_notices_failback_late_causes_no_further_election(triad):
+    """A 0.8.0 client with one DNS name for all servers also keeps using the previous master."""
+    triad.primary.stop()
+    backend = triad.secondary
+    client = triad.add_client_behind(LoadBalancer(lambda: backend))
+    assert triad.checkout(client)
+    stepping.run_until(triad.world, lambda: triad.primary.node is None)
+    stepping.start(triad.primary)
+    stepping.run_until(triad.world, lambda: triad.primary.may_serve)
+    assert not triad.checkout(client)
+    backend = triad.primary
+    assert triad.checkout(client)
+    assert triad.elected == ["secondary", "primary"]
+
+
+def test_connection_backlog_causes_no_election(triad):
+    """When thousands of TLS clients connect, most wait at the standby until it is their turn."""
+    clients = [triad.add_client() for _ in range(16)]
+    for position, client in enumerate(clients):
+        accept_at = triad.world.now + position / 2
+        client.nodes = (BackloggedServer(triad.primary, accept_at), *client.nodes[1:])
+        client.checkout(FEATURE, 1, DEFAULT_TIMEOUT_S, 0.0, lambda *_: None)
+    triad.advance(QUIET_PERIOD_S + 2)
+    assert triad.secondary.node.store.handover.stranded_clients
+    triad.advance(QUIET_PERIOD_S)
+    assert triad.elected == []
+    assert [client.valid_seats() for client in clients] == [1] * len(clients)
+
+
+def test_master_that_stalls_briefly_causes_no_election(triad):
+    client = triad.add_client()
+    assert triad.checkout(client)
+    triad.advance(QUIET_PERIOD_S)
+    triad.primary.pause()
+    triad.world.after(1.8, triad.primary.thaw)
+    assert triad.checkout(client)
+    triad.advance(3)
     assert triad.elected == []
 
 
