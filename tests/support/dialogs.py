@@ -35,7 +35,8 @@ def environ(tmp_path, monkeypatch):
     )
     for module in ("config.search", "user_settings", "client.connection.config_loader"):
         monkeypatch.setattr(f"palclient.{module}.get_environment", lambda: environment)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for name in ("XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
+        monkeypatch.setenv(name, str(tmp_path / "state"))
     monkeypatch.setattr(dialog_controller, "QUIET_S", 0.0)
     monkeypatch.setattr("palclient.client.default_clients._default_clients", clients := {})
     yield environment.environ

@@ -12,8 +12,11 @@ import json, sys
 import palclient
 arguments, others = json.loads(sys.argv[1]), set()
 def report(lease):
-    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "email", "tenacity")
+    prefixes = ("palclient.transport.", "http", "h11", "ssl", "urllib.request", "tenacity")
     prefixes += ("logging",)
+    # cryptography 42 imports email whenever it loads a key.
+    if not getattr(sys.modules.get("cryptography"), "__version__", "").startswith("42."):
+        prefixes += ("email",)
     loaded = [name for name in sys.modules.keys() - others if name.startswith(prefixes)]
     print(json.dumps({"is_local": lease.is_local, "loaded": loaded}))
 """

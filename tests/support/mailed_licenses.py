@@ -95,7 +95,12 @@ def check_install(content, present=PRESENT.encode()):  # noqa: B008 - bytes do n
         path.write_bytes(present)
         try:
             with (
-                patch.dict(os.environ, XDG_STATE_HOME=folder, LOCALAPPDATA=folder, HOME=folder),
+                patch.dict(
+                    os.environ,
+                    XDG_STATE_HOME=folder,
+                    WIN_PD_OVERRIDE_LOCAL_APPDATA=folder,
+                    HOME=folder,
+                ),
                 bounded_work(len(content) + len(present)),
             ):
                 install_license(content, license_file=path, publisher_keys=[KEY.public.hex()])

@@ -25,6 +25,7 @@ from palclient.transport.tls import TlsHandshake
 from tests.support import faulty_servers
 from tests.support.processes import LIMIT_S, wait_until
 from tests.support.stub_master import CannedMaster
+from tests.support.systems import skip_without_resets
 from tests.support.transport.tls import (
     CA,
     encrypted,
@@ -327,6 +328,7 @@ def test_variables_outrank_the_ini_file(tmp_path: Path, monkeypatch: pytest.Monk
 
 def test_a_connection_that_is_reset_before_its_handshake_is_closed():
     """As when a server is killed between accepting a connection and reading from it."""
+    skip_without_resets()
     is_connected = threading.Event()
 
     def resets_at_once(visit):
