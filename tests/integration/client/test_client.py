@@ -52,6 +52,7 @@ from tests.support import faulty_servers
 from tests.support.null_node import reply
 from tests.support.processes import BRISK_S, LIMIT_S, STEADY_S, Child, wait_until
 from tests.support.stub_master import CannedMaster
+from tests.support.systems import IS_WINE
 
 pytestmark = pytest.mark.real
 
@@ -345,10 +346,11 @@ def test_unreachable_servers_are_reported_before_the_deadline(tmp_path: Path) ->
             client.checkout("X", timeout=0.6)
         check_each_server_is_listed(caught.value, servername)
         assert caught.value.code == -15
-        # A checkout does not wait until Windows reports a refusal.
-        outcome = "timed out" if CONNECTION_REFUSED_DELAY_S else "refused"
+        # A checkout does not wait until Windows reports a refusal. Wine reports it immediately.
+        is_refusal_slow = CONNECTION_REFUSED_DELAY_S > 0 and not IS_WINE
+        outcome = "timed out" if is_refusal_slow else "refused"
         assert {(each.outcome, each.answered) for each in caught.value.probes} == {(outcome, False)}
-        assert ("too short for Windows" in str(caught.value)) == bool(CONNECTION_REFUSED_DELAY_S)
+        assert ("too short for Windows" in str(caught.value)) == is_refusal_slow
         with pytest.raises(NoServerReachable):
             client.checkout("X", timeout=0)
 

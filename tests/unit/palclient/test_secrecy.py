@@ -23,6 +23,7 @@ from palclient.secrecy import hide_secrets
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palserver import cli as server_cli
 from palserver.model.requests import Checkout
+from tests.support.systems import IS_WINDOWS
 from tests.support.virtual.site import Site
 
 BODY = "MC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAthisisnotarealkeyAAAAAAAAAA"
@@ -188,7 +189,9 @@ def test_the_reason_for_skipping_a_registry_value_has_no_key(value):
 def test_a_dry_run_shows_no_key_that_was_given_for_a_file(flags, secret, capsys):
     cli.main(["redirect", "--to", "27000@new", "--dry-run", *flags, "--", secret[0]])
     shown = "".join(capsys.readouterr())
-    assert ("no such file" in shown, secret[1] in shown.lower()) == (True, False)
+    is_invalid_name = IS_WINDOWS and "\n" in secret[0]
+    assert ("failed" if is_invalid_name else "no such file") in shown
+    assert secret[1] not in shown.lower()
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])

@@ -17,7 +17,7 @@ from palserver.process import LicenseServer, load_server_files
 from tests.support.console import Visitor
 from tests.support.privileges import as_nobody, open_folder
 from tests.support.servers import HOST, PalServer
-from tests.support.systems import needs_linux
+from tests.support.systems import needs_linux, wine_gap
 from tests.support.virtual.configured_site import ACCESS_KEY, look, settings_of, write
 from tests.support.virtual.site import Site
 
@@ -115,7 +115,12 @@ def test_the_log_of_a_start_names_each_key_that_a_flag_outranks(site):
 
 @pytest.mark.parametrize(
     "folder",
-    ["license.dat", "license.dat/a/b", "x" * 300, pytest.param("/proc/a", marks=needs_linux("it"))],
+    [
+        "license.dat",
+        "license.dat/a/b",
+        pytest.param("x" * 300, marks=wine_gap("it reports an overlong name as missing")),
+        pytest.param("/proc/a", marks=needs_linux("it")),
+    ],
     ids=["file", "in a file", "long", "proc"],
 )
 def test_a_state_folder_that_cannot_be_made_is_named(site, ini, check, folder):
