@@ -21,7 +21,7 @@ from palserver.model.alerts import ServerHealth
 from palserver.model.clock_trust import ClockOffsets
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.matched_text import LOG_PEER_CONNECTED
-from palserver.model.requests import ClientCall
+from palserver.model.requests import Checkout, ClientCall, Renew
 from palserver.model.seats import SeatRecord
 from palserver.node.master import ResponseFuture
 from palserver.node.node import LicenseServerNode
@@ -176,6 +176,8 @@ class TriadNode(LicenseServerNode):
         # Only clients that are searching for the master send long polls.
         if call.park_s:
             self.store.on_master_search(call)
+        if isinstance(call.request, (Checkout, Renew)):
+            self.store.handover.record_request(self.config.ttl_s, clock.elapsed_s())
         return super().handle_call(call)
 
     def record_contact(self, call: ClientCall, headers: Headers) -> None:

@@ -41,6 +41,9 @@ IGNORE_FACTOR = 10
 FLAPPING_WINDOW_S = 600.0
 """A server whose handover was undone twice within this time stays master for as long again."""
 
+IDLE_TTL_FRACTION = 0.4
+"""Clients renew after a third of the TTL, so a master without requests for longer serves nobody."""
+
 log = logging.getLogger("palserver")
 
 
@@ -73,6 +76,11 @@ class HandoverPolicy:
         self._ignored_until: dict[str, float] = {}
         self._undone_at = LONG_AGO
         self._pinned_until = LONG_AGO
+        self._in_use_until = LONG_AGO
+
+    def record_request(self, ttl_s: float, now: float) -> None:
+        """Record a checkout or renewal on any connection."""
+        self._in_use_until = now + IDLE_TTL_FRACTION * ttl_s
 
     def record_contact(self, client: str, now: float) -> None:
         """Record evidence that ``client`` can reach this server."""
@@ -124,13 +132,18 @@ class HandoverPolicy:
         self._return(now)
 
     def _consider_stepping_aside(self, reported: Sequence[str], now: float) -> None:
-        clients = [name for name in reported if now >= self._ignored_until.get(name, LONG_AGO)]
+        clients = [client for client in reported if not self._is_ignored(client, now)]
         self._reported_since = min(self._reported_since, now) if clients else NEVER
         is_confirmed = now >= self._reported_since + CONFIRMATION_S
         is_quiet = now >= self._reachable_at + QUIET_PERIOD_S
-        if is_confirmed and is_quiet and now >= self._pinned_until:
+        if is_confirmed and is_quiet:
             log.info("Stepping aside, because %s cannot connect.", abbreviate_names(clients))
             self._step_aside(reported, now)
+
+    def _is_ignored(self, client: str, now: float) -> bool:
+        """Whether stepping aside for ``client`` would probably strand this master's users again."""
+        ignored_until = max(self._pinned_until, self._ignored_until.get(client, LONG_AGO))
+        return now < min(ignored_until, self._in_use_until)
 
     def _step_aside(self, clients: Sequence[str], now: float) -> None:
         if now > self._returned_at + MAX_BACKOFF_S:
@@ -189,8 +202,8 @@ def handover_warnings(cluster: ClusterState) -> Iterator[str]:
         outlook = "It becomes a standby again after a minute."
         if _would_fail_back(cluster, info.server):
             outlook = (
-                "It takes over again once an application has connected to it, after at least a"
-                " minute, or when it is restarted."
+                "It takes over again once an application has connected to it and a minute has"
+                " passed (longer if this keeps happening), or when it is restarted."
             )
         yield (
             f"{info.name} stepped aside as master because clients could not reach it. Check its"

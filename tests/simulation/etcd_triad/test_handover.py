@@ -297,6 +297,26 @@ def test_elections_stop_when_each_candidate_is_blocked_for_many_clients(triad):
     assert triad.elected == ["secondary", "primary"] * 2
 
 
+def test_real_fault_after_repeated_false_alarms_costs_no_lease(triad):
+    holder = triad.add_client()
+    assert triad.checkout(holder)
+    for server in [triad.primary, triad.secondary] * 2:
+        triad.strand_client(server)
+    triad.block(triad.primary, holder)
+    triad.advance(120)
+    assert triad.lost_leases == []
+
+
+def test_wrongly_undone_handover_costs_no_lease(triad):
+    holder = triad.add_client()
+    triad.block(triad.primary, holder)
+    assert triad.checkout(holder)
+    triad.strand_client(triad.secondary)
+    triad.advance(120)
+    assert triad.elected == ["secondary", "primary", "secondary"]
+    assert triad.lost_leases == []
+
+
 def test_dropped_idle_connection_causes_no_election(triad):
     holder = triad.add_client()
     assert triad.checkout(holder)
