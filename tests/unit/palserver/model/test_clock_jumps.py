@@ -163,10 +163,11 @@ def test_two_other_clocks_that_agree_date_and_end_the_loans(voters, wall_s, safe
     ],
 )
 def test_one_other_clock_decides_only_if_it_speaks_against_a_jump(jump_s, other_s, decides_s):
-    trust = ClockJumpMonitor(0.0, 0.0)
-    trust.update(jump_s, 0.0)
-    trust.last_known_peers = [ClockOffsets(other_s, other_s)]
+    now_s = 50 * YEAR_S  # Windows cannot format a time before 1970.
+    trust = ClockJumpMonitor(now_s, 0.0)
+    trust.update(now_s + jump_s, 0.0)
+    trust.last_known_peers = [ClockOffsets(now_s + other_s, now_s + other_s)]
     config = with_clock_state(NodeConfig(role=Role.PRIMARY, triad=(), features={}, ttl_s=1), trust)
-    assert config.wall_epoch_s == decides_s
+    assert config.wall_epoch_s == now_s + decides_s
     is_said = any("confirms the original time" in each.text for each in trust.alerts())
     assert is_said is (decides_s != jump_s)
