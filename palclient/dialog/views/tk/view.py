@@ -91,6 +91,9 @@ class TkView:
         if self._window is None:
             from palclient.dialog.views.tk.window import TkWindow
 
+            # A new owner is only mapped once Tk is idle. Until then, it would be treated as hidden,
+            # and would later compete with the dialog for the keyboard focus.
+            self._owner.update_idletasks()
             self._window = TkWindow(
                 self._owner, title, page.logo, self.pressed, is_modal=self._is_modal
             )

@@ -1,0 +1,30 @@
+"""The Tk dialog's relation to the application's window."""
+
+import pytest
+
+from tests.support.processes import Child
+from tests.support.virtual_screen import need
+
+pytestmark = pytest.mark.slow
+
+# On a slow computer, the first page can be due before Tk has ever been idle.
+BUSY_STARTUP = """
+import tkinter
+from palclient.dialog.views.tk.view import TkView
+from palclient.tk import acquire
+
+def report_owner(view, duration_ms):
+    for dialog in root.winfo_children():
+        print("owner:", dialog.transient())
+    return not root.winfo_children()
+
+TkView.run_events = report_owner
+root = tkinter.Tk()
+acquire(root, "F")
+"""
+
+
+def test_dialog_belongs_to_parent_that_is_not_mapped_yet(home):
+    need("tkinter")
+    with Child(BUSY_STARTUP, environment=home) as child:
+        assert child.wait_for("owner:") == "owner: ."
