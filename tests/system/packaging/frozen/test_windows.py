@@ -93,6 +93,10 @@ def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license
         }
         wine("screen", environment=environment)
         program = (str(WINE), as_windows(folder / "sketch.exe"), world.arguments())
+        # Wine discards the clipboard when its last program exits.
+        idle_program = subprocess.Popen(
+            [WINE, "python", "-c", "import time; time.sleep(1800)"], env=os.environ | environment
+        )
         try:
             with Child(RELAY, *program, environment=environment) as child:
                 assert child.wait_for("console") == "console None"
@@ -101,4 +105,5 @@ def test_from_the_trial_by_a_key_to_a_borrowed_seat(frozen, scale, local_license
             assert "Feature: SKETCH" in wine("python", "-c", PASTE, environment=environment)
             assert world.server.servername in (home / "Sketch/palclient.ini").read_text()
         finally:
-            wine("screen")
+            wine("screen")  # This ends all programs.
+            idle_program.wait(60)
