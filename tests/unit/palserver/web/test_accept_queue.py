@@ -47,6 +47,14 @@ def test_an_address_that_loops_keeps_no_other_out(lobby, admitted, pair):
     assert len(lobby) == 3
 
 
+def test_busy_addresses_share_slots_and_do_not_block_each_other(lobby, admitted, pair):
+    for address in "abaabb":
+        lobby.add(pair()[0], address)
+    assert admitted == ["a", "b"]
+    lobby.release_slot("a")
+    assert admitted == ["a", "b", "a"]
+
+
 @needs_linux("only there a socket tells that its client has left")
 def test_who_has_given_up_is_closed_and_who_is_patient_is_served(
     lobby, admitted, pair, monkeypatch
