@@ -163,6 +163,7 @@ class TriadHistory(History):
         healed_at = FAULTS_S + self.profile.grown_ttl_s
         world.run_until(healed_at + SETTLED_S[0])
         while world.now < healed_at + SETTLED_S[1] and not self._has_settled():
+            self._contact_primary()
             world.run_until(world.now + 1)
         self._ask_everyone()
         world.run_until(world.now + ASKED_S)
@@ -171,6 +172,15 @@ class TriadHistory(History):
         while world.now < healed_at + SETTLED_S[1] + 2 * ASKED_S and self._is_writing():
             world.run_until(world.now + 0.05)
         self.checks.copies_agree(self.etcd)
+
+    def _contact_primary(self):
+        """Imitate a starting application, which a primary that stepped aside is waiting for.
+
+        Otherwise the final checks would cause the failback, and could run in the middle of it.
+        """
+        primary = self.nodes[0]
+        if primary.node and primary.inspect(primary.node.is_awaiting_contact):
+            primary.node.store.handover.record_contact("new client", primary.elapsed_s())
 
     def _is_writing(self):
         return any(

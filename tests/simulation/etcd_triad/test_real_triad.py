@@ -36,6 +36,7 @@ def test_no_guarantee_is_broken(profile):
         ("mixed", 826),  # the successor had not seen the last term, and did not wait for its master
         ("restores", 4802),  # the times in a snapshot were taken for the other servers' clocks
         ("etcd", 1616),  # the master waited for a lost answer while it cleaned a full etcd
+        ("unreachable masters", 8300683),  # the final checks ran during a failback
     ],
 )
 @pytest.mark.long
