@@ -8,6 +8,7 @@ import pytest
 from palclient import checkout
 from palclient.dialog.controller import settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
+from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
 from tests.support.dialogs import begin, environ, finish, reach, server, sign  # noqa: F401
 from tests.support.processes import wait_until
@@ -40,7 +41,8 @@ def deploy(tmp_path):
             content = f"[License]\nSERVERNAME={content}\n".encode()
         (tmp_path / folder).mkdir(exist_ok=True)
         (new := tmp_path / "new.ini").write_bytes(content)
-        return new.replace(tmp_path / folder / "palclient.ini")
+        # On Windows, this fails while the dialog is reading the file.
+        return call_with_retries(lambda: new.replace(tmp_path / folder / "palclient.ini"))
 
     return deploy
 
