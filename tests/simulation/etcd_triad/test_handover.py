@@ -19,6 +19,8 @@ from tests.simulation.etcd_triad.profiles import PROFILES
 from tests.simulation.fake_triad.clients import VirtualClient
 from tests.simulation.fake_triad.history import FEATURE
 
+pytestmark = pytest.mark.long
+
 PROFILE = replace(PROFILES["one fault"], ttl_s=120.0, seats=50, clients=0)
 DEFAULT_TIMEOUT_S = 10.0
 
