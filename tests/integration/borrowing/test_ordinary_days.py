@@ -384,7 +384,7 @@ def test_a_lost_lease_tells_the_user_its_cause(server, client):
             wait_until(lambda: lease.touch() or "are in use" in explain_loss(lease), "a denial")
     with client.checkout("F") as lease:
         server.command("remove", "F", server.pool()["holders"][0]["holder"]["user"])
-        wait_until(lambda: "administrator has taken" in explain_loss(lease), "the removal")
+        wait_until(lambda: "administrator has revoked" in explain_loss(lease), "the removal")
     with client.checkout("F", reacquire="never") as lease:
         lease.borrow(for_s=2)
         wait_until(lambda: "borrowed license has expired" in explain_loss(lease), "the end")
